@@ -1,7 +1,8 @@
 """Download the missing third-party programs: `python -m tools [--tests | --ci]`.
 
-The exit status is 0 even if a download fails, so that tests without a real etcd can run on any machine. With
-`ETCD_DR_TEST_REQUIRE_TOOLS=1`, which CI sets, the exit status is 1 if no etcd is available.
+By default, the exit status is 0 even if a download fails, so that the tests that do not need etcd can run on any
+machine. If `ETCD_DR_TEST_REQUIRE_TOOLS=1` is set, as it is in CI, the exit status is 1 when no etcd binary is
+available.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Generate docs/reference/alerts.md from the chart's alerting rules and their `# When` comments: `python -m
-tools.alerts_page`.
+"""Generate docs/reference/alerts.md: `python -m tools.alerts_page`.
+
+The text comes from the chart's alerting rules and from their comments that start with `# When`.
 """
 
 from __future__ import annotations

@@ -76,7 +76,11 @@ def build(
     max_glibc: str | None = None,
     level: int = 12,
 ) -> Path:
-    """Build the archive in `dist`. The highest zstd levels take minutes longer and save only about 1 MB."""
+    """Build the release archive in `dist` and return its path.
+
+    `level` is the zstd compression level. The highest levels take several minutes longer than the default and save only
+    about 1 MB.
+    """
     dist = dist.absolute()
     dist.mkdir(parents=True, exist_ok=True)
     target = dist / f"{NAME}-linux-{ARCHITECTURE}.tar.zst"

@@ -1,13 +1,14 @@
 """Generate charts/etcd-dr/files/checks.yaml: `python -m tools.chart_checks`.
 
 The chart uses this file to validate `config` before Helm installs anything. A JSON schema can only report "does not
-match pattern", so a template checks schedules, durations, time zones, names and addresses, and suggests a fix.
+match pattern". A chart template therefore checks schedules, durations, time zones, names and addresses, and suggests
+how to fix invalid values.
 
-Formats are detected by probing the configuration models. A field has a format if it accepts the format's valid examples
-and rejects its invalid examples, so new fields are covered automatically.
+The format of each configuration field is detected by testing example values. A field is assigned a format if it accepts
+the format's valid examples and rejects its invalid examples, so new fields are covered automatically.
 
-A pattern must accept every value that etcd-dr accepts. Accepting an invalid value is harmless, because the new pod
-fails to start and the old pod keeps running.
+The pattern of a format must accept every value that etcd-dr accepts. It is harmless if the pattern also accepts an
+invalid value, because the new pod then fails to start and the old pod keeps running.
 """
 
 from __future__ import annotations
@@ -46,10 +47,11 @@ _HEADER = (
 class ValueFormat:
     """The validation rules for one format of configuration value, such as a duration.
 
-    - `special_cases` maps patterns of common errors to messages that override `message`.
-    - `separator` splits a string into values. Its capture group is part of the next value.
-    - `multiple_of` is in seconds.
-    - `is_secret` omits the value from messages, because it may be a misplaced secret.
+    - `special_cases` maps patterns that match common mistakes to messages that override `message`.
+    - `separator` is a pattern that splits a string into values. The text in its capture group belongs to the next
+      value.
+    - `multiple_of` requires a duration to be a multiple of this number of seconds.
+    - `is_secret` omits the value from error messages, because the user may have entered a secret by mistake.
     """
 
     pattern: str
@@ -120,9 +122,10 @@ def _cron_pattern() -> str:
 
 
 def _cron_special_cases() -> dict[str, str]:
-    """Return patterns and error messages for other schedulers' syntax and for dates that do not exist.
+    """Return patterns that match common mistakes in cron schedules, mapped to their error messages.
 
-    A nonexistent date is allowed if a weekday is also specified, because cron runs when either field matches.
+    The patterns detect the syntax of other schedulers, and dates that do not exist. A nonexistent date is allowed if a
+    weekday is also specified, because cron runs a job when either field matches.
     """
 
     def date_pattern(days: str, months: str) -> str:
@@ -154,7 +157,7 @@ def _intervals() -> list[dict[str, Any]]:
 def _gaps() -> dict[str, float]:
     """Return the shortest interval, in seconds, between the runs of each common schedule.
 
-    In the keys, 0 represents any fixed minute or hour.
+    The result is keyed by cron expression. In these expressions, 0 represents any fixed minute or hour.
     """
     common = ["* * * * *", "0 * * * *", "0 0 * * *", "0 0 * * 0", "0 0 1 * *"]
     common += [f"*/{minutes} * * * *" for minutes in range(1, 60)] + [f"0 */{hours} * * *" for hours in range(1, 24)]
@@ -195,7 +198,7 @@ def _checksum_tables() -> dict[str, Any]:
 
 
 def _time_zone_pattern() -> str:
-    """Return a pattern that matches the time zone names of the tzdata release in the lock files."""
+    """Return a pattern that matches the time zone names in the pinned version of the tzdata package."""
     names = sorted(files("tzdata").joinpath("zones").read_text(encoding="utf-8").split())
     alternatives = []
     for region, zones in groupby(names, key=lambda name: name.rpartition("/")[0]):
@@ -527,7 +530,10 @@ _FORMAT_OVERRIDES: dict[str, Any] = {
     "encryption": {"recipients": "recipient"},
     "stores": {"s3": {"object_lock_for": "whole_days"}},
 }
-"""Formats that probing cannot detect, because they are checked at operator startup or by a section's validator."""
+"""Explicit formats for the fields whose format cannot be detected by testing example values.
+
+These fields are validated only when the operator starts, or by the validator of their configuration section.
+"""
 
 
 class _NoAliasDumper(yaml.SafeDumper):
@@ -572,9 +578,10 @@ def _serialize_format(value_format: ValueFormat) -> dict[str, Any]:
 def _rules(
     section: type[Section], formats: Mapping[str, ValueFormat], overrides: Mapping[str, Any] = _FORMAT_OVERRIDES
 ) -> dict[str, Any]:
-    """Return the format names of a section's fields and the section's constraints, including nested sections.
+    """Return the validation rules for a configuration section and its nested sections.
 
-    The rules of a list apply to each of its entries.
+    The rules consist of the format name of each field and the constraints between fields. If a field is a list, its
+    rules apply to each entry.
     """
     section_rules: dict[str, Any] = {}
     for name, field in section.model_fields.items():

@@ -198,10 +198,10 @@ _THRESHOLDS = sorted(field.name for field in fields(Thresholds))
 def sections_with_defaults(
     values: Mapping[str, Any], schema: Mapping[str, Any] = VALUES, prefix: str = ""
 ) -> Iterator[tuple[str, Any]]:
-    """Yield the path and the default value of each section of the chart's values, parents first.
+    """Yield the path and the default value of each section of the chart's values, parent sections first.
 
-    Free-form mappings and lists get an empty value, so that users can clear their defaults with null. `resources` is
-    skipped because it may be unset.
+    For free-form mappings and lists, an empty value is yielded instead of the default, so that users can clear the
+    default by setting it to null. `resources` is skipped because it is allowed to be unset.
     """
     for name, value in values.items():
         nested = schema["properties"].get(name, {})
@@ -237,10 +237,13 @@ def schema_text() -> str:
 
 
 def _explain_unknown_keys(schema: Any) -> Any:
-    """Return the schema with each `additionalProperties: false` replaced by a rule whose error lists the valid keys.
+    """Return a copy of the schema in which the error for an unknown key lists the valid keys.
 
-    JSON Schema has no custom messages, but Helm prints the key's path and "value must be CONSTANT" for a `const`.
-    `propertyNames` makes Helm 4 print a wrong path, and a check in a template would not fail `helm lint`.
+    JSON Schema does not support custom messages. Each `additionalProperties: false` is therefore replaced with a
+    `const` rule that contains the message, because Helm prints the key's path followed by "value must be CONSTANT".
+
+    The alternatives do not work. With `propertyNames`, Helm 4 prints the wrong path, and a check in a template would
+    not make `helm lint` fail.
     """
     if isinstance(schema, list):
         return [_explain_unknown_keys(entry) for entry in schema]
@@ -308,7 +311,11 @@ def _simplify(schema: Any) -> Any:
 
 
 def _simplify_nullable(schema: dict[str, Any]) -> dict[str, Any]:
-    """Rewrite `anyOf: [X, null]`, because Helm would add a second "not null" error to every error in X."""
+    """Replace `anyOf: [X, null]` with an equivalent schema that does not use `anyOf`.
+
+    With `anyOf`, Helm reports two errors for an invalid value: the actual error, and a misleading error that the value
+    is not null.
+    """
     match schema:
         case {"anyOf": [{"$ref": _} as other, {"type": "null"}]}:
             replacement: dict[str, Any] = {"if": {"not": {"type": "null"}}, "then": other}

@@ -30,7 +30,7 @@ def links(page: Path) -> list[str]:
 
 
 def anchors(page: Path) -> set[str]:
-    """Return the anchors of a page's headings. Like GitHub, number the repetitions of a heading."""
+    """Return the anchors of a page's headings. As on GitHub, duplicate headings get a numeric suffix."""
     counts = Counter(anchor(section.title) for section in split_sections("", page.read_text(encoding="utf-8")))
     return {f"{name}-{number}" if number else name for name, count in counts.items() for number in range(count)}
 

@@ -1,10 +1,10 @@
-"""Download Debian's Chromium, its libraries and a font for the tests of the status page.
+"""Download Debian's Chromium, its libraries and a font, which the status page tests need.
 
 The packages are unpacked into one directory, and `bin/chromium` is a launcher script. The browser uses the host's C
-library and loader, because two versions conflict in one process. Video drivers are omitted, because the tests use
-software rendering.
+library and dynamic loader, because two versions of the C library would conflict in one process. Video drivers are not
+downloaded, because the tests use software rendering.
 
-The download is about 110 MB (500 MB unpacked), so it runs only with `--ci`, and only if Chromium is not on PATH.
+The download is about 110 MB (500 MB unpacked), so it runs only if `--ci` is specified and Chromium is not on PATH.
 """
 
 from __future__ import annotations

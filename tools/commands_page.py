@@ -133,7 +133,7 @@ _GUIDES = {
     "keygen": "how-to/encrypt-snapshots",
     "operator": "how-to/schedule-backups",
 }
-"""The guide for each command. A subcommand without an entry uses the guide of its group."""
+"""Maps each command to its guide in the manual. A subcommand without an entry uses its parent's guide."""
 
 
 def render_page() -> str:

@@ -31,9 +31,9 @@ DEFAULT_MTIME = 1580601600
 
 
 def pack_programs(target: Path, *, name: str, programs: Iterable[Path]) -> Path:
-    """Build an image with the programs in /usr/local/bin and their shared libraries.
+    """Build an image that contains the given programs and their shared libraries.
 
-    The first program is the entrypoint.
+    The programs are installed in /usr/local/bin, and the first program is the entrypoint.
     """
     files = {f"/usr/local/bin/{program.name}": program for program in programs}
     entrypoint = next(iter(files))

@@ -1,10 +1,10 @@
 """Download and unpack etcd, Prometheus, age and other Debian packages without installing them.
 
 The mirror, proxies, certificates and keyring come from the host's apt configuration. apt runs with a private state
-directory, so it does not need root or use the host's package lists. Signatures are checked. Expiry dates are ignored,
-because frozen mirrors are common and the programs are used for testing.
+directory, so it does not need root privileges and does not use the host's package lists. Signatures are checked. The
+expiry dates of the package lists are ignored, because frozen mirrors are common and the programs are used for testing.
 
-Each suite is fetched separately, so an archived suite does not break the other downloads.
+Each Debian suite is fetched separately, so the other downloads still succeed if one suite has been archived.
 """
 
 from __future__ import annotations

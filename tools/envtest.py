@@ -4,14 +4,14 @@ These locations are searched in order:
 
 1. `KUBEBUILDER_ASSETS`, the binary directory of controller-runtime's envtest.
 2. An earlier build in `~/.cache/etcd-dr/envtest`, or under `XDG_CACHE_HOME`. A build takes about ten minutes, so all
-   clones share it.
+   clones of the repository share this cache.
 3. `kube-apiserver.xz` and `kube-controller-manager.xz` in `ETCD_DR_TEST_ENVTEST_DIR`, which defaults to
-   `../shared/envtest`. They are decompressed into the tools directory on first use.
+   `../shared/envtest`. These files are decompressed into the tools directory on first use.
 
-The two programs must have the same version, so they are taken from the same directory. envtest has no controller
-manager, so the search continues if a test needs both.
+The two programs must have the same version, so they are taken from the same directory. envtest does not include
+kube-controller-manager, so the search continues with the next location if a test needs both programs.
 
-This module uses only the standard library. It downloads and builds nothing unless it is run as a script.
+This module uses only the standard library. It downloads or builds programs only when it is run as a script.
 """
 
 from __future__ import annotations

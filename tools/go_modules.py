@@ -1,10 +1,10 @@
 """Build etcd, age and the Kubernetes programs from their Go modules.
 
 The builds use the host's Go module proxy and caches, and select the latest patch release of each minor version. etcd is
-built once in the shared cache and linked into each clone's tools directory.
+built once in a shared cache and is linked into the tools directory of each repository clone.
 
-`go install module@version` rejects etcd's modules because they contain `replace` directives. A temporary module that
-requires all three modules at the same version builds the same programs.
+`go install module@version` rejects etcd's modules because they contain `replace` directives. The programs are therefore
+built from a temporary module that requires the etcd server, etcdctl and etcdutl modules at the same version.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ def is_go_installed() -> bool:
 
 
 def fetch_etcd(install_dir: InstallDirectory, minor: str, *, cache: InstallDirectory) -> Path:
-    """Install the latest etcd release of `minor`, or the latest cached build if the module proxy is unavailable."""
+    """Build and install the latest etcd patch release of the given minor version.
+
+    If the Go module proxy is unavailable, the latest cached build is installed instead.
+    """
     with cache.lock(), cache.staging_directory() as scratch:
         built = cache.installed_from(minor)
         try:
@@ -67,10 +70,11 @@ def build_age(install_dir: InstallDirectory) -> list[Path]:
 
 
 def init_kubernetes_module(scratch: Path, minor: str) -> str:
-    """Create a Go module in `scratch` that builds the latest Kubernetes release of `minor`. Return the version.
+    """Create a Go module in `scratch` for building Kubernetes, and return the selected Kubernetes version.
 
-    The Kubernetes module has `replace` directives for its staging directories, which work only in a main module. The
-    new module copies the requirements and points those directives at the published modules of the same release.
+    The latest patch release of `minor` is selected. The Kubernetes module refers to its staging directories with
+    `replace` directives, which Go applies only in the main module. The new module therefore copies the requirements,
+    and replaces each staging directory with the published module of the same release.
     """
     run("go", "mod", "init", "tools.invalid/scratch", cwd=scratch)
     version = newest_release(_KUBERNETES, minor, cwd=scratch)

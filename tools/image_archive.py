@@ -115,7 +115,7 @@ def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], 
 
 
 def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], etcd: Sequence[Path]) -> Path:
-    """Build a test archive with the release layout and this checkout's code."""
+    """Build an archive for tests that has the layout of a release and contains the code from this checkout."""
     python = _cached_layers(environ) / "python"
     [packages] = python.glob("lib/python3*/site-packages")
     package = f"python/{packages.relative_to(python)}/etcd_dr"
@@ -135,9 +135,10 @@ def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], 
 
 
 def _cached_layers(environ: Mapping[str, str]) -> Path:
-    """Return a directory with the `base` and `python` trees, without the etcd_dr package.
+    """Return a directory that contains the files of the `base` and `python` image layers.
 
-    The directory is built on first use and cached for all clones.
+    The etcd_dr package is not included. The directory is built on first use, and is cached for all clones of the
+    repository.
     """
     cache = InstallDirectory(shared_cache(environ) / "image")
     inputs = [Path(module.__file__ or "") for module in (archive, relocatable_python)] + [Path(__file__)]

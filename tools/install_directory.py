@@ -1,10 +1,11 @@
 """Atomic installation of third-party programs into a directory.
 
 Files are prepared in a `.partial-*` directory and then renamed, so an incomplete download never appears under its final
-name. A lock serializes the installing processes.
+name. A lock ensures that only one process installs at a time.
 
-Each installed source, such as a Debian suite, gets a stamp file with the installed path. Later runs therefore need
-neither network nor write access. To download everything again, delete the directory.
+For each download source, such as a Debian suite, a stamp file records the installed path. Later runs read the stamp
+file, so they need neither network access nor write access. To download everything again, delete the installation
+directory.
 """
 
 from __future__ import annotations
@@ -62,9 +63,10 @@ class InstallDirectory:
             yield Path(scratch)
 
     def put_etcd(self, source: str, *, scratch: Path, find: Callable[[str], Path | None]) -> Path:
-        """Move the programs that `find` locates into `etcd-<version>`, using the version that etcd reports.
+        """Install the etcd programs that `find` locates into the directory `etcd-<version>`, and return its path.
 
-        Missing client programs are skipped, because etcdutl was added in 3.5. An existing directory is not replaced.
+        The version is read from the etcd binary. Missing client programs are skipped, because etcdutl does not exist
+        before etcd 3.5. If the directory already exists, it is not replaced.
         """
         programs = {name: path for name in ETCD_PROGRAMS if (path := find(name)) is not None}
         if "etcd" not in programs:
@@ -105,7 +107,10 @@ class InstallDirectory:
         return entry
 
     def put_library(self, library: Path) -> Path:
-        """Copy a shared library into `lib/` under the name of its symlink, replacing any existing version."""
+        """Copy a shared library into `lib/`, replacing any existing version.
+
+        If `library` is a symlink, the target file is copied and is given the name of the symlink.
+        """
         entry = self.root / "lib" / library.name
         entry.parent.mkdir(exist_ok=True)
         partial = entry.with_name(f".{entry.name}.new")

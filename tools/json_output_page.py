@@ -1,7 +1,8 @@
 """Generate docs/reference/json-output.md from recorded command output: `python -m tools.json_output_page`.
 
-The tests record the output in tests/scenarios/answers.json and the evidence of findings in evidence.json (see
-`scenarios.documented_json`). The key descriptions are in `tools.json_key_descriptions`. A test fails if the page is out of date.
+The tests record the command output in tests/scenarios/answers.json, and the evidence attached to health findings in
+evidence.json (see `scenarios.documented_json`). The descriptions of the JSON keys are in `tools.json_key_descriptions`.
+A test fails if the page is out of date.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Install kubernetes-validate, which validates manifests against the Kubernetes schemas.
 
-The package gets its own directory, because it would double the size of .venv. Only the strict schemas, which reject
-unknown fields, are retained.
+The package is installed in a separate directory, because it would double the size of .venv. Only the strict schemas,
+which reject unknown fields, are kept.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Collect the etcd binaries for the release archive, in one directory per minor version.
 
-The pinned releases are built with the Dockerfile's script, in about a minute each, and cached for all clones. As in the
-image, etcd 3.4 comes from Debian, because it cannot be built from a published Go module. It has no etcdutl.
+The pinned releases are built with the same script that the Dockerfile uses. Each build takes about a minute and is
+cached for all clones of the repository. As in the container image, etcd 3.4 comes from Debian, because it cannot be
+built from a published Go module. etcd 3.4 does not include etcdutl.
 """
 
 from __future__ import annotations

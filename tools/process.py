@@ -21,7 +21,10 @@ def log(line: str) -> None:
 def run(
     *command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None, timeout_seconds: int = 600
 ) -> str:
-    """Run a command and return its standard output. Raises ToolError if it is missing, fails or times out."""
+    """Run a command and return its standard output.
+
+    Raises ToolError if the command is not found, fails or times out.
+    """
     try:
         result = subprocess.run(
             [str(part) for part in command],
@@ -45,6 +48,9 @@ def run(
 
 
 def _error_summary(stderr: str) -> str:
-    """Return the last line, or apt's first error, because its last error is only a summary."""
+    """Return the most informative line of a command's error output, which is normally the last line.
+
+    For apt, the first error line is returned, because apt's last error line is only a summary.
+    """
     lines = [line.strip() for line in stderr.splitlines() if line.strip()]
     return next((line for line in lines if line.startswith("E: ")), lines[-1] if lines else "")

@@ -115,7 +115,10 @@ def _format_sentence(text: str | None) -> str:
 
 
 def _nested_record(annotation: Any) -> type[Model] | None:
-    """Exclude `Digest`, because it is stored as a string."""
+    """Return the record model that a type annotation refers to, or None if there is no such model.
+
+    `Digest` is not treated as a nested record, because it is stored as a string.
+    """
     model = inner_model(annotation)
     return None if model is Digest else model
 

@@ -94,7 +94,10 @@ gh release create v{release.version} --target {release.commit} --title {release.
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """The version and commit to release, and the registry for its image and chart, such as ghcr.io/etcd-dr."""
+    """A release's version and commit, and the registry to which its image and chart are published.
+
+    An example of a registry is ghcr.io/etcd-dr.
+    """
 
     version: str
     commit: str
@@ -218,7 +221,10 @@ def _helm() -> Path:
 
 
 def make_manifest(release: Release, directory: Path) -> None:
-    """Render the packaged chart as a single manifest for kubeadm. The documents that users must edit come first."""
+    """Render the packaged chart as a single manifest file for kubeadm clusters.
+
+    The YAML documents that users must edit are placed at the top of the file.
+    """
     example = _PROJECT / "deploy" / "examples" / "kubeadm-host-certificates.yaml"
     rendered = render(_helm(), directory / f"{release.name}.tgz", values=example, namespace="kube-system")
     for example_value, placeholder in _PLACEHOLDERS.items():
@@ -259,7 +265,7 @@ def _run_tool(release: Release, name: str, *arguments: str | Path) -> None:
 
 
 def sign(dist: Path, key: Path) -> str:
-    """Sign the checksum file and return the signer's line for `allowed_signers`.
+    """Sign the checksum file, and return the line that identifies the signer in an `allowed_signers` file.
 
     ssh-keygen may prompt for a passphrase or a security key. Raises ToolError if signing fails.
     """

@@ -72,9 +72,11 @@ def _set_relative_rpath(program: Path, libraries: list[Path]) -> None:
 def _replace_prefix(prefix: Path, root: Path) -> None:
     """Replace the installation prefix in all files with a path of the same length under /usr.
 
-    OpenSSL reads its configuration from the prefix, and on a node an unprivileged user might be able to create that
-    directory. The last path component is preserved, because linkers merge strings with a common suffix. For example,
-    the Python version string may be stored as the tail of this path.
+    The original prefix is a security risk. OpenSSL reads its configuration from that directory, and an unprivileged
+    user might be able to create the directory on a node.
+
+    The last path component is preserved, because linkers let strings with a common suffix share the same bytes. For
+    example, the end of the path may also serve as the Python version string.
     """
     old = os.fsencode(prefix)
     parent = os.fsencode(prefix.parent)

@@ -141,7 +141,10 @@ COMMAND_HINTS: Mapping[str, str] = {
 
 
 def expand_alias(args: Sequence[str], *, group: str) -> list[str]:
-    """Replace a leading command alias. `group` is empty for the root command."""
+    """If the arguments start with an alias, replace the alias with the equivalent etcd-dr command.
+
+    `group` is the name of the command group that is being parsed, or an empty string at the top level.
+    """
     prefix = f"{group} ".lstrip()
     for length in (3, 2, 1):
         command = ALIASES.get(prefix + " ".join(args[:length]))
@@ -155,7 +158,10 @@ def expand_alias(args: Sequence[str], *, group: str) -> list[str]:
 
 
 def _remove_etcdctl_cluster_flag(args: Sequence[str]) -> list[str]:
-    """Remove etcdctl's boolean `--cluster` flag, because etcd-dr always queries all members. Keep `--cluster NAME`."""
+    """Return the arguments without etcdctl's boolean `--cluster` flag.
+
+    The flag is unnecessary because etcd-dr always queries all members. etcd-dr's own `--cluster NAME` option is kept.
+    """
     remaining: list[str] = []
     for index, arg in enumerate(args):
         has_value = index + 1 < len(args) and not args[index + 1].startswith("-")

@@ -231,7 +231,7 @@ class Options:
 
 @dataclass(slots=True)
 class ParseState:
-    """The parser's progress, which remains valid for reporting a usage error."""
+    """Records how far parsing has progressed, so that a usage error can be reported for the right command."""
 
     context: click.Context | None = None
 
@@ -253,10 +253,10 @@ class ParseState:
 class Command(click.Command):
     """A click command that is built from a subclass of `Options`.
 
-    - `full_name` includes the group, as in `snapshot save`.
-    - `handler` identifies the function to run as `module:function`, relative to `etcd_dr.cli`.
-    - `when_stopped` is the hint to print if a signal stops the command. A command without this hint performs its own
-      cleanup and is never terminated early. See `cli.process`.
+    - `full_name` is the command name including its group, such as `snapshot save`.
+    - `handler` is the function to run, in the form `module:function`. The module is relative to `etcd_dr.cli`.
+    - `when_stopped` is the hint to print if a signal stops the command. If it is not set, the command is given
+      unlimited time to clean up after a signal. See `cli.process`.
     - `failure_status`, if set, overrides the exit status of every error.
     """
 
@@ -415,9 +415,10 @@ class Group(Command, click.Group):
     def parse(
         self, args: Sequence[str], parse_state: ParseState, *, program_name: str = "etcd-dr"
     ) -> tuple[Command, Options]:
-        """Parse a command line.
+        """Parse a command line, and return the selected command and its options.
 
-        Raises `click.UsageError`, `UsageError`, or `click.exceptions.Exit` after printing the help.
+        Raises `click.UsageError` or `UsageError` if the arguments are invalid. If the user requested help, prints the
+        help and raises `click.exceptions.Exit`.
         """
         with self.make_context(program_name, list(args), obj=parse_state) as context:
             self.invoke(context)

@@ -476,7 +476,10 @@ class NothingPossible(RecoveryError):
     code = "recovery.nothing_possible"
     exit_status = 69
     ways: Sequence[Mapping[str, str]] = ()
-    """The rejected recovery methods, with the reason and any suggested command, for the JSON error output."""
+    """The rejected recovery methods, which are included in the JSON error output.
+
+    Each item includes the reason for the rejection and any suggested command.
+    """
 
 
 class VerificationFailed(RecoveryError):
@@ -588,7 +591,10 @@ class Failure:
 
     @property
     def what_it_does(self) -> str:
-        """A verb phrase such as "is not responding", to follow the name of a member or service in a message."""
+        """A verb phrase that describes the failure, such as "is not responding".
+
+        In a message, the phrase follows the name of a member or service.
+        """
         if self.code == TlsRefused.code:
             return "is running, but the TLS handshake failed"
         if self.code in (ConfigError.code, MemberNotAsked.code, EtcdError.code):

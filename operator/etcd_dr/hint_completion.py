@@ -1,7 +1,7 @@
-"""Add the user's command-line options to the commands in a hint, so that the commands are ready to paste.
+"""Adds the user's command-line options to the commands in a hint, so that they are ready to paste.
 
-The code that creates a hint does not know how the user specified the cluster and the store. Passwords are never added,
-and the sentences of a hint are never changed.
+This is a separate step because the code that creates a hint does not know how the user specified the cluster and the
+store. Passwords are never added, and the text around the commands is never changed.
 """
 
 from __future__ import annotations

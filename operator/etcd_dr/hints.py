@@ -60,7 +60,7 @@ def hint_commands(text: str) -> list[str]:
 def fill_hint(template: str, values: Mapping[str, object]) -> str:
     """Fill in the `{placeholders}` in a hint template.
 
-    Within a command, each line of a multiline value becomes a separate command.
+    If a multiline value is inserted into a shell command, each line becomes a separate command.
     """
     parts: list[str | ShellCommand] = []
     for part in hint_parts(template):

@@ -1,7 +1,7 @@
 """Declarative descriptions of Grafana panels, and their conversion to JSON.
 
 The JSON is written in full, so that a diff of the generated files shows every visible change. In all dashboards, green
-means healthy, orange needs attention, red needs action, and blue is informational.
+means healthy, orange means that attention is needed, red means that action is required, and blue is informational.
 """
 
 from __future__ import annotations

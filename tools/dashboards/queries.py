@@ -26,9 +26,10 @@ def min_by(metric: str, by: str = "cluster, store", **labels: str) -> str:
 def increase(metric: str, by: str, **labels: str) -> str:
     """Return a query for the increase of a counter in the last interval, summed across all processes.
 
-    PromQL's `increase()` uses the first sample as its baseline. It would miss the first error with a new code, or a run
-    that finishes before the first scrape. This query therefore counts the full value of a new series. A series is not
-    considered new after a scrape gap of up to one day.
+    PromQL's `increase()` uses the first sample of a series as its baseline. It would therefore miss the first
+    occurrence of an error code, or a run that finishes before the first scrape. To include these events, the query
+    counts the full value of each new series. A series is considered new only if it had no samples during the preceding
+    day.
     """
     counter = f"etcd_dr_{metric}_total{_selector(labels)}"
     earlier_samples = f"last_over_time({counter}[1d] offset $__rate_interval)"
@@ -36,7 +37,10 @@ def increase(metric: str, by: str, **labels: str) -> str:
 
 
 def age(metric: str) -> str:
-    """Return a query for the seconds since a timestamp metric. The query has no result if the timestamp is 0."""
+    """Return a query for the number of seconds that have elapsed since the time in a timestamp metric.
+
+    The query has no result if the timestamp is 0.
+    """
     return f"time() - ({max_by(metric)} > 0)"
 
 

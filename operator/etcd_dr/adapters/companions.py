@@ -26,10 +26,11 @@ _PARALLEL_NODES = 8
 
 
 class LocalCompanionSource:
-    """A `CompanionSource` that reads local files. `patterns` are absolute paths with optional glob wildcards.
+    """A `CompanionSource` that reads local files.
 
-    A symlink is followed if it matches a pattern or points to a file, as the kubelet's certificates do. To avoid
-    cycles, directory symlinks inside a directory are skipped. Special files are reported as missing.
+    `patterns` are absolute paths that may contain glob wildcards. Symlinks to files, such as the kubelet's
+    certificates, are always followed. To avoid cycles, a symlink to a directory is followed only if the symlink itself
+    matches a pattern. Special files, such as FIFOs, are reported as missing.
     """
 
     def __init__(self, patterns: Sequence[str]) -> None:
@@ -101,7 +102,8 @@ def _describe_error(error: OSError | ValueError) -> str:
 class NodeCompanionSource:
     """A `CompanionSource` that reads files from the control-plane nodes in parallel.
 
-    Each node gets an equal share of the limits. An `optional` file that does not exist is not reported as missing.
+    The limits on the total size and number of files are divided equally among the nodes. If a file listed in `optional`
+    does not exist, it is not reported as missing.
     """
 
     def __init__(

@@ -28,7 +28,7 @@ _FAULT_BY_REASON = {
     "ALERT": "client-certificate",
     "WRONG_VERSION": "not-tls",
 }
-"""Fault codes by substring of OpenSSL's error reason. The first match wins."""
+"""Maps substrings of OpenSSL's error reasons to fault codes. The first matching entry is used."""
 EXPIRY_FAULTS = frozenset({"expired", "client-expired"})
 # The client connection preface and an empty SETTINGS frame (RFC 9113, 3.4). etcd uses it to detect HTTP/2.
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
@@ -67,11 +67,12 @@ def diagnose_connection(
 ) -> ConnectionDiagnosis | None:
     """Open a test connection to find out why gRPC cannot connect. Return None if no problem is found.
 
-    Client libraries report only vague errors such as "socket closed". The test includes a read, because a suspended
-    process still accepts connections, and TLS 1.3 rejects a client certificate only after the handshake.
+    This test is needed because client libraries report only vague errors such as "socket closed". It also reads from
+    the connection, because a suspended process still accepts connections, and a TLS 1.3 server rejects a client
+    certificate only after the handshake.
 
-    `name` overrides the hostname expected in the certificate. `seconds` is the timeout for each step. The only data
-    sent is an HTTP/2 preface or an HTTP request line. Network errors are never raised.
+    `name` overrides the hostname expected in the server certificate. `seconds` is the timeout for each step. The
+    function sends only an HTTP/2 preface or an HTTP request line, and never raises network errors.
     """
     dial = partial(Endpoint("", host, port, context is not None, tunnel=tunnel).dial, seconds)
     try:

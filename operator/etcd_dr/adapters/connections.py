@@ -57,19 +57,29 @@ class Tunnel(Protocol):
     """An indirect route to a member's port, such as a port-forward or an SSH tunnel."""
 
     def open(self, seconds: float) -> socket.socket:
-        """Return a socket without blocking. The connection is closed if the member is not reached within `seconds`."""
+        """Start connecting to the member through the tunnel, and return a socket immediately.
+
+        The connection is closed if the member is not reached within `seconds`.
+        """
 
     @property
     def failure(self) -> EtcdError | None:
         """The error that explains why connections close or hang, or None if the member is reachable."""
 
     def slow_open_error(self, seconds: float) -> EtcdError | None:
-        """Return an error if opening the tunnel took most of the last `seconds`, leaving little time for the member."""
+        """Return an error if a timeout was caused by the tunnel opening slowly, or None if it was not.
+
+        The tunnel is considered the cause if opening it used up most of the timeout, which is given in `seconds`.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A parsed member URL. `host` has no brackets. If it is unreachable, connections use `alias` or `tunnel`."""
+    """The parsed URL of an etcd member.
+
+    `host` does not include the brackets around an IPv6 address. If the host is not directly reachable, connections use
+    the alternative address in `alias` or go through `tunnel`.
+    """
 
     url: str
     host: str
@@ -95,7 +105,7 @@ class Endpoint:
 
 
 class InMemoryFile(PosixPath):
-    """An in-memory copy of a Secret or ConfigMap key, or of a file on a node (`NODE:PATH`)."""
+    """An in-memory file whose content comes from a Secret, a ConfigMap or a file on a node (`NODE:PATH`)."""
 
     body: bytes
 
@@ -152,7 +162,8 @@ class ClientIdentity:
 class TlsMaterial:
     """The certificates and verification settings for a TLS connection.
 
-    If `ca_file` is None, `ca_pem` is the system CA bundle, or None if there is no bundle.
+    If `ca_file` is None, `ca_pem` contains the system CA bundle. If the system has no CA bundle either, `ca_pem` is
+    None.
     """
 
     ca_file: Path | None
@@ -163,10 +174,11 @@ class TlsMaterial:
 
 
 def read_tls_material(section: EtcdSection) -> TlsMaterial:
-    """Read the configured CA file, client certificate and key. Raises ConfigError.
+    """Read the configured CA file, client certificate and key. Raises ConfigError if any is unusable.
 
-    Like etcdctl, this falls back to the system CA bundle, not to the one included in gRPC. An expired client
-    certificate is still used, because only the member's clock determines whether it is valid.
+    If no CA file is configured, the system CA bundle is used instead of gRPC's built-in bundle, which matches etcdctl.
+    A client certificate that appears to have expired is still used, because the member checks the expiration time
+    against its own clock.
     """
     if section.cacert is None:
         ca_pem = _read_system_ca_bundle()
@@ -248,7 +260,7 @@ def create_verifying_context(material: TlsMaterial, *, protocols: Sequence[str] 
 def create_unverified_context(material: TlsMaterial | None = None, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
     """Create a TLS context that accepts any server certificate.
 
-    Do not send secrets over it unless the user has disabled verification.
+    Do not send secrets over a connection that uses this context unless the user has disabled certificate verification.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -257,7 +269,10 @@ def create_unverified_context(material: TlsMaterial | None = None, *, protocols:
 
 
 def read_certificates(path: Path, role: CertificateRole) -> tuple[Certificate, ...]:
-    """Describe the client certificate in a file, or every certificate in a CA file."""
+    """Return details of the certificates in a file.
+
+    All certificates in a CA file are included. For a client certificate file, only the first certificate is included.
+    """
     is_ca = role is CertificateRole.CA
     description = "CA file" if is_ca else "client certificate"
     pem = _read_file(path, description=description, rejects_utf16=not is_ca)
@@ -283,7 +298,10 @@ def describe_certificate(certificate: x509.Certificate, role: CertificateRole, s
 
 
 def parse_extensions(certificate: x509.Certificate) -> tuple[str, str, tuple[str, ...]]:
-    """Return the hexadecimal subject and authority key IDs, and the subject alternative names."""
+    """Return a certificate's subject key ID, authority key ID and subject alternative names.
+
+    The key IDs are hexadecimal strings.
+    """
     from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
 
     key_id = issuer_key_id = ""

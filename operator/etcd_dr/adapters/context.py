@@ -37,7 +37,10 @@ class SystemClock:
 
 
 def steady_seconds() -> float:
-    """Return a monotonic time in seconds that includes system suspend, if the platform supports it."""
+    """Return a monotonic time in seconds.
+
+    If the platform supports it, this clock keeps advancing while the system is suspended.
+    """
     return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
 
 
@@ -149,9 +152,9 @@ class CancellablePause:
 def configure_allocator() -> None:
     """Limit the amount of freed memory that glibc retains. Call this before starting any threads.
 
-    glibc raises its mmap threshold as large blocks are freed (mallopt(3), M_MMAP_THRESHOLD). Upload buffers then
-    accumulate in arenas that never shrink, which doubled private memory to 220 MB for a 1.3 GB snapshot. A fixed
-    threshold prevents this.
+    By default, glibc raises its mmap threshold when large blocks are freed (mallopt(3), M_MMAP_THRESHOLD), which causes
+    upload buffers to accumulate in arenas that never shrink. With a 1.3 GB snapshot, this doubled the private memory of
+    the process to 220 MB. This function prevents the growth by setting a fixed threshold.
     """
     if not sys.platform.startswith("linux"):
         return

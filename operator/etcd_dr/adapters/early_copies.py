@@ -1,9 +1,11 @@
-"""Copying of a snapshot while it is being downloaded, to speed up the restore of several members.
+"""Copies a snapshot while it is being downloaded, to speed up the restore of several members.
 
-A restore changes only a few pages of a snapshot. Each member that needs its own database file therefore gets an early
-copy during the download, while the disk is mostly idle. After the restore, only the changed blocks are written.
+A restore changes only a few pages of a snapshot, and the disk is mostly idle during the download. The snapshot is
+therefore copied early for each member that needs its own database file. After the restore, only the changed blocks have
+to be written to each copy.
 
-- An early copy may be incomplete, outdated or missing, so every byte is compared before the copy is used.
+- An early copy may be incomplete, outdated or missing, so it is compared with the restored database byte for byte
+  before it is used.
 - A copy is deleted if a write or flush fails, because a later flush would wrongly report success (fsync(2), EIO).
 """
 
@@ -39,7 +41,10 @@ class _NotifyingFileSink:
 
 @contextmanager
 def copy_while_writing(files: FileSink, copies: Sequence[Path]) -> Iterator[FileSink]:
-    """Yield a sink for one file. Background threads copy the growing file to `copies` until the context exits."""
+    """Yield a `FileSink` that copies a single file to each path in `copies` while the file is written.
+
+    The copying runs in background threads and stops when the context exits.
+    """
     stop = Event()
     with ThreadPoolExecutor(max(1, len(copies)), thread_name_prefix="copy") as pool:
 
@@ -55,7 +60,10 @@ def copy_while_writing(files: FileSink, copies: Sequence[Path]) -> Iterator[File
 
 
 def _copy_growing_file(source: int, copy: Path, stop: Event) -> None:
-    """Copy and flush a growing file, then close `source`. One last chunk is copied after `stop` is set."""
+    """Copy a file that is still being written, flushing each chunk to disk.
+
+    After `stop` is set, the function copies one more chunk and closes the file descriptor `source`.
+    """
     try:
         with os.fdopen(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as target:
             is_last = False
@@ -71,7 +79,10 @@ def _copy_growing_file(source: int, copy: Path, stop: Event) -> None:
 
 
 def finish_copy(file: Path, copy: Path, *, check: Callable[[], object]) -> None:
-    """Rewrite the blocks of `copy` that differ from `file`, and flush them. `check` may raise to cancel."""
+    """Make `copy` identical to `file` by rewriting the blocks that differ, and flush it to disk.
+
+    The `check` callback can raise an exception to cancel the operation.
+    """
     with file.open("rb") as source, copy.open("r+b", buffering=0) as target:
         offset = 0
         while block := source.read(_COMPARE_BLOCK_BYTES):

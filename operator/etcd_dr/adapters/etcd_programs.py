@@ -21,9 +21,10 @@ _VERSION_ARGUMENTS: Mapping[ProgramName, str] = {"etcd": "--version", "etcdctl":
 
 
 class InstalledPrograms:
-    """Finds runnable etcd binaries in the given directories, their `etcd-*` subdirectories, and then the search path.
+    """Finds runnable etcd binaries on this machine.
 
-    Versions are determined by running each binary. The first binary of each version is used.
+    The search covers the given directories, their `etcd-*` subdirectories, and then the executable search path. Each
+    binary is run to determine its version. If several binaries have the same version, the first one found is used.
     """
 
     def __init__(self, directories: Sequence[Path], *, search_path: str = "") -> None:

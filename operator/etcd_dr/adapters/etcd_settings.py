@@ -67,7 +67,10 @@ _MODIFIED_HEADER = (
     "# Modified by etcd-dr so that this member can join the cluster. The original file is in the same directory.\n"
 )
 _LEGACY_MODIFIED_HEADER = "# Changed by etcd-dr, so that this member could join. The file as it was lies beside it.\n"
-"""The header that earlier releases wrote. A resumed recovery must reproduce their file byte for byte."""
+"""The header that earlier etcd-dr releases wrote in a modified configuration file.
+
+If a recovery started by such a release is resumed, it must generate exactly the same file again.
+"""
 _TAB_AFTER_NAME = re.compile(r"^([^\s#:]+:)[ ]*\t[ \t]*", re.MULTILINE)
 _CONFIG_FILE = "config-file"
 _FORCE_NEW_CLUSTER = "force-new-cluster"
@@ -133,7 +136,10 @@ for _kind in ("int", "float"):
 
 @dataclass(frozen=True, slots=True)
 class EtcdConfigFile:
-    """The result of reading etcd's --config-file. If `fault` is set, the settings are unknown."""
+    """The result of reading etcd's --config-file.
+
+    If the file could not be read, `fault` gives the reason and the settings are unknown.
+    """
 
     path: str
     text: str = ""
@@ -214,8 +220,8 @@ class JoinSettings:
 class EtcdSettings:
     """The arguments (without the program name), environment and configuration file of an etcd process.
 
-    `uncertainty` explains why the actual settings may differ, for example because of a wrapper script. `config` is None
-    if no --config-file is used or it has not been read.
+    If etcd may actually run with different settings, for example because a wrapper script starts it, `uncertainty`
+    gives the reason. `config` is None if etcd does not use --config-file or the file has not been read.
     """
 
     arguments: Sequence[str]
@@ -267,7 +273,7 @@ class EtcdSettings:
 
     @property
     def signature(self) -> str:
-        """The `NAME=VALUE` flag that identifies this etcd process by its command line."""
+        """The command-line flag, as `NAME=VALUE`, that distinguishes this etcd process from other processes."""
         if self.config_file:
             return f"{_CONFIG_FILE}={self.config_file}"
         return f"data-dir={self.launch().data_dir}"
@@ -301,10 +307,10 @@ class EtcdSettings:
     def launch(
         self, *, data_dir: str | None = None, wal_dir: str | None = None, files: Mapping[str, str] | None = None
     ) -> LaunchConfig:
-        """Convert the settings to a startup configuration.
+        """Convert the settings to a `LaunchConfig`, which describes how etcd is started.
 
-        Pass `data_dir` and `wal_dir` if the host paths differ from the paths that etcd sees. `files` maps the paths of
-        the files that define the settings to their contents, in increasing order of precedence.
+        Pass `data_dir` and `wal_dir` if the paths on the host differ from the paths that etcd sees. `files` maps the
+        path of each settings file to its contents. Later files take precedence over earlier files.
         """
         name = self.get("name") or "default"
         in_config = self._file_settings
@@ -343,7 +349,10 @@ class EtcdSettings:
         return self.uncertainty
 
     def _locate_force_flag(self, files: Mapping[str, str]) -> tuple[str, str]:
-        """Return where --force-new-cluster is set, as a description and a file path. Both may be empty."""
+        """Return a description of where --force-new-cluster is set, and the path of the file that sets it.
+
+        The path is empty if the setting is not found in any file. Both strings are empty if the flag is not set.
+        """
         # After a cluster reset, k3s leaves the flag in the file until its next start.
         if self.get(_FORCE_NEW_CLUSTER) not in _TRUE_VALUES or self.server is not None:
             return "", ""
@@ -354,9 +363,10 @@ class EtcdSettings:
         return f"{path}, line {line}", path
 
     def join_settings(self, members: Mapping[str, Sequence[str]]) -> JoinSettings:
-        """Return the flags and variables that make an etcd without a --config-file join a cluster.
+        """Return the flags and environment variables that make etcd join an existing cluster.
 
-        `members` maps member names to peer URLs, and includes the joining member.
+        The result applies only if etcd does not use --config-file. `members` maps member names to peer URLs, and
+        includes the joining member.
         """
         flags: list[str] = []
         environment: dict[str, str] = {}
@@ -380,7 +390,10 @@ def settings_to_join(members: Mapping[str, Sequence[str]]) -> dict[str, str]:
 
 
 def config_to_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
-    """Return a copy of a configuration file with its bootstrap settings replaced. Comments are not preserved."""
+    """Return a copy of an etcd configuration file, modified so that the member joins an existing cluster.
+
+    The bootstrap settings are replaced, and comments are not preserved.
+    """
     settings = settings_to_join(members)
     replaced = {*settings, *_DISABLED_BOOTSTRAP_SETTINGS}
     document = {name: value for name, value in (_load(text) or {}).items() if str(name).lower() not in replaced}
@@ -389,7 +402,10 @@ def config_to_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
 
 
 def wrapper_problem(program: str, script: bytes) -> str:
-    """Return a warning if a wrapper script may not forward its settings to etcd, or an empty string otherwise."""
+    """Return a warning if a wrapper script might not pass flags and environment variables on to etcd.
+
+    Returns an empty string if there is no script or if the script passes them on.
+    """
     if not script or _FORWARDS_ARGUMENTS.search(script.decode(errors="replace").replace("\\\n", " ")):
         return ""
     return f"{program} is a wrapper script that may not pass flags and environment variables on to etcd"

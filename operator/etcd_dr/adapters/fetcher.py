@@ -2,12 +2,15 @@
 
 Usage: `python -m etcd_dr.adapters.fetcher ORDER DIRECTORY`
 
-- The program downloads, decrypts and decompresses the snapshot. The recovery that started the Job verifies the digest.
-- ORDER is a JSON file with a presigned URL and the snapshot's file key. These secrets are never printed.
-- The recovery creates DIRECTORY. If the recovery deletes it, as an abort does, the program exits and frees the space.
-- On failure, the program deletes its partial file and writes one line to stderr, which is recorded in the journal.
-- The recovery and the image may come from different releases. Do not rename this module, and increment `FORMAT` for any
-  change that affects the other side.
+- The program downloads, decrypts and decompresses the snapshot. The recovery process that started the Job verifies the
+  digest.
+- ORDER is a JSON file with a presigned URL and the key that decrypts the snapshot. These secrets are never printed.
+- The recovery process creates DIRECTORY. If the directory is deleted, for example because the recovery is aborted, the
+  program exits and frees the disk space.
+- On failure, the program deletes its partial file and writes one line to stderr. That line is recorded in the recovery
+  journal.
+- The recovery process and the Job may run different etcd-dr releases. Do not rename this module, and increment `FORMAT`
+  whenever the interface between them changes.
 """
 
 from __future__ import annotations

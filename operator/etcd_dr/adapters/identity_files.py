@@ -23,9 +23,10 @@ _MAX_FILE_BYTES = 1 << 20
 
 
 def known_keys(encryption: EncryptionSection) -> AvailableKeys:
-    """Return the public keys of the available identities, and the configured recipients.
+    """Return the public keys of the available identities, along with the configured recipients.
 
-    Files whose public keys cannot be derived, such as plugin identities, are listed by path.
+    If no public key can be derived from an identity file, as with an age plugin identity, the result lists the path of
+    the file instead.
     """
     recipients: set[str] = set()
     unidentified_files: list[str] = []
@@ -44,10 +45,10 @@ def known_keys(encryption: EncryptionSection) -> AvailableKeys:
 
 
 def _configured_recipients(encryption: EncryptionSection) -> frozenset[str]:
-    """Return the configured recipients in the form that manifests use.
+    """Return the configured encryption recipients, formatted as they appear in snapshot manifests.
 
-    Returns an empty set if a file is unreadable or if any entry is invalid, because the entry may be a misplaced
-    secret.
+    Returns an empty set if a recipients file is unreadable. The set is also empty if any entry is invalid, because that
+    entry could be a secret that was added by mistake.
     """
     entries = list(encryption.recipients)
     try:
@@ -93,7 +94,10 @@ def _derive_recipients(path: Path) -> Iterator[str]:
 
 
 def _ssh_recipient(text: str) -> str:
-    """Return the public key for an SSH private key. The OpenSSH format stores it unencrypted (PROTOCOL.key)."""
+    """Return the public key that corresponds to an SSH private key.
+
+    The OpenSSH private key format includes an unencrypted copy of the public key (PROTOCOL.key).
+    """
     from etcd_dr.adapters.sshsig import format_public_key, parse_private_key_header  # noqa: PLC0415 - loads cryptography
 
     if "BEGIN OPENSSH" not in text:

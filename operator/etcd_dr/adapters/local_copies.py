@@ -1,7 +1,8 @@
 """Finds the unencrypted copies of etcd's data that recoveries have left on this machine.
 
-Recoveries keep such data only in `<recoveries>/<recovery ID>/work/`. The directory is read instead of the journal,
-because a resumed recovery may have made its copies on another machine, and earlier recoveries may have left some here.
+Recoveries keep such data only in `<recoveries>/<recovery ID>/work/`, so this module scans those directories. The
+recovery journal is not a reliable source, because a resumed recovery may have created its copies on another machine,
+and earlier recoveries may have left other copies on this machine.
 """
 
 from __future__ import annotations

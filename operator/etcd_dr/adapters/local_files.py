@@ -87,7 +87,8 @@ def check_disk_space(directory: Path, needed_bytes: int, *, purpose: str, next_s
     free_bytes = stats.f_bavail * stats.f_frsize
     if stats.f_blocks and free_bytes < needed_bytes:  # some network file systems report a size of zero
         raise LocalStorageFull(
-            f"not enough disk space for {purpose}: {format_megabytes(needed_bytes)} required, {format_megabytes(free_bytes)} of "
+            f"not enough disk space for {purpose}: {format_megabytes(needed_bytes)} required, "
+            f"{format_megabytes(free_bytes)} of "
             f"{format_megabytes(stats.f_blocks * stats.f_frsize)} free",
             subject=str(directory),
             next_step=next_step,
@@ -112,9 +113,10 @@ def sync_directory(directory: Path) -> None:
 
 
 def copy_file(file: Path, copy: Path, *, check: Callable[[], object], may_link: bool = False) -> None:
-    """Copy a file durably, sharing blocks if possible (copy_file_range(2)).
+    """Copy a file and flush the copy to disk.
 
-    `check` can raise an exception to abort. The caller must then remove the partial copy.
+    If the file system supports it, the copy shares disk blocks with the original (copy_file_range(2)). The `check`
+    callback can raise an exception to cancel the operation, in which case the caller must remove the partial copy.
     """
     if may_link:
         with suppress(OSError):
@@ -294,9 +296,10 @@ class AtomicFileWriter:
 
 
 def _flush(descriptor: int) -> None:
-    """Sync a file in the background and close the descriptor.
+    """Flush a file to disk and close the descriptor. This function runs in a background thread.
 
-    Errors can be ignored here, because the kernel also reports them on the writer's separate descriptor (fsync(2)).
+    Errors can be ignored here, because the thread that writes the file has its own descriptor, on which the kernel
+    reports the same errors (fsync(2)).
     """
     with suppress(OSError):
         os.fsync(descriptor)

@@ -16,9 +16,9 @@ _CLIENT_PORT = 2379
 
 
 def find_local_http_urls(endpoint: Endpoint) -> list[str]:
-    """Return the additional HTTP URLs of the member at `endpoint`, or an empty list if it runs on another machine.
+    """Return the HTTP URLs on which a local etcd member listens in addition to `endpoint`.
 
-    URLs that serve all HTTP endpoints come before metrics-only URLs.
+    URLs that serve only metrics are listed last. The list is empty if the member runs on another machine.
     """
     urls: list[str] = []
     if not _is_local_host(endpoint.host):

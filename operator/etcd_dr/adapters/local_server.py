@@ -22,13 +22,19 @@ _UNIT_DIRECTORIES = (
 
 
 def may_run_etcd(root: Path = Path("/")) -> bool:
-    """Return whether this machine has a kubelet or an etcd unit. This is a quick test before the full detection."""
+    """Return whether this machine has a kubelet or a systemd unit for etcd.
+
+    This quick check determines whether the full etcd detection is worth running.
+    """
     units = [root / directory / unit for directory in _UNIT_DIRECTORIES for unit in ETCD_UNITS]
     return any(map(_may_exist, (root / "etc/kubernetes/manifests", root / "var/lib/kubelet/config.yaml", *units)))
 
 
 def find_server(root: Path = Path("/")) -> DistributionServer | None:
-    """Return the k3s, RKE2 or k0s server installed under `root`, or None if none has an etcd client certificate."""
+    """Return the k3s, RKE2 or k0s server that is installed under `root`.
+
+    Returns None if no server with an etcd client certificate is found.
+    """
     for default_server in map(DistributionServer, DISTRIBUTIONS):
         distribution = default_server.distribution
         units = [root / directory / distribution.unit for directory in _UNIT_DIRECTORIES]

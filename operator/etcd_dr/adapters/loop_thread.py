@@ -44,7 +44,10 @@ class LoopThread:
             raise
 
     def run(self, coroutine: Coroutine[Any, Any, T], *, seconds: float) -> T:
-        """Run a coroutine and return its result. Raises TimeoutError after `seconds`, or LoopClosed if stopped."""
+        """Run a coroutine on the event loop and return its result.
+
+        Raises TimeoutError if the coroutine takes longer than `seconds`, and LoopClosed if the loop has been stopped.
+        """
         try:
             return self.submit(_run_with_timeout(coroutine, seconds)).result()
         except LoopClosed:
@@ -70,7 +73,7 @@ class LoopThread:
             self._thread.join(_JOIN_TIMEOUT_SECONDS)
 
     def _ensure_loop(self) -> asyncio.AbstractEventLoop:
-        """Return the event loop, starting it if necessary. The caller must hold the lock."""
+        """Return the event loop, starting it if necessary. The caller must hold `self._lock`."""
         if self._is_stopped:
             raise LoopClosed
         if self._loop is None:

@@ -111,8 +111,9 @@ class Manual:
                 yield heading, [self.page(path) for path in paths]
 
     def find(self, query: str) -> Sequence[ManualPage]:
-        """Look up a page or section by name, or else search the manual and return the results, best first.
+        """Return the pages or sections of the manual that match `query`, best match first.
 
+        The query is first looked up as a page or section name. If no name matches, the text of the manual is searched.
         Raises UsageError if nothing matches.
         """
         forms = (query, f"{query}s", query.removesuffix("s"))
@@ -139,9 +140,9 @@ class Manual:
         return [word for word in dict.fromkeys(WORD_PATTERN.findall(query.lower())) if not self._index.contains(word)]
 
     def page(self, name: str) -> ManualPage:
-        """Return a page or section by name, or the runbook for an alert name.
+        """Return the page or section with the given name. If `name` is an alert name, return its runbook.
 
-        Raises UsageError if it does not exist.
+        Raises UsageError if there is no such page.
         """
         page = self._find_by_name(name)
         if page is None:

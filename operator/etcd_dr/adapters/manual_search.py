@@ -27,9 +27,9 @@ _PAGE_WEIGHT = 2.5
 _MIN_SCORE = 1.0
 _MIN_KNOWN_WORD_RATIO = 0.45
 _CLEAR_LEAD_FACTOR = 1.3
-"""The best result is shown alone if its score exceeds the next score by this factor."""
+"""If the best search result scores this many times higher than the second best, only the best is shown."""
 _CUTOFF_FACTOR = 2.5
-"""A result is omitted if the best score exceeds its score by this factor."""
+"""A search result is not shown if the best result scores this many times higher."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,10 @@ class ManualSection:
     keywords: str = ""
     """Additional search keywords from `aliases.toml`."""
     importance: float = 1.0
-    """A multiplier for the search score. It is below 1 for listings, which match many words but are rarely relevant."""
+    """A multiplier for the section's search score.
+
+    It is less than 1 for index, reference and developer pages, because they match many words but are rarely relevant.
+    """
 
 
 def split_sections(name: str, text: str) -> Iterator[ManualSection]:
@@ -92,7 +95,10 @@ class ManualSearchIndex:
         return all(stem in self._weights for stem in _stems(word))
 
     def search(self, query: str) -> list[ManualSection]:
-        """Return the matching sections, best first, or only the best if it has a clear lead."""
+        """Return the sections that match `query`, best match first.
+
+        If one section scores much higher than all others, only that section is returned.
+        """
         ranked = self._rank(query)
         best_score = ranked[0][0] if ranked else 0
         contenders = [section for score, section in ranked if score * _CLEAR_LEAD_FACTOR > best_score]

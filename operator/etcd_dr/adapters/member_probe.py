@@ -1,9 +1,10 @@
-"""Probes of an etcd member's HTTP endpoints, clock and TLS certificate.
+"""Probes an etcd member's HTTP endpoints, clock and TLS certificate.
 
-Requests have a timeout and a response size limit. Cheap requests come first, and requests that need quorum come last.
+Each request has a timeout and a response size limit. Inexpensive requests are sent first, and requests that need quorum
+are sent last.
 
-Certificates are never cached. If verification fails, the probe reconnects without it to fetch the certificate, so that
-an expired certificate can be distinguished from an unknown CA.
+Certificates are never cached. If certificate verification fails, the probe reconnects with verification disabled and
+fetches the certificate, so that it can distinguish an expired certificate from an unknown CA.
 """
 
 from __future__ import annotations
@@ -226,7 +227,10 @@ def resolve_addresses(url: str) -> tuple[str, ...]:
 
 @dataclass(slots=True)
 class _HttpProbeSession:
-    """A series of requests over one connection. After a connection failure, all later requests return that failure."""
+    """Sends a series of HTTP requests over one connection.
+
+    If the connection fails, all later requests report the same error.
+    """
 
     connection: HttpConnection
     clock: Clock
@@ -252,10 +256,10 @@ class _HttpProbeSession:
             return ProbeResult.failed(self.connection_failure, seconds=self.clock.monotonic() - started_at)
 
     def _read_clock(self, response: MemberHttpResponse, *, started_at: float) -> None:
-        """Record the clock offset from a response, unless an earlier response gave a more precise reading.
+        """Record the member's clock offset from a response, unless an earlier measurement was more precise.
 
-        The round trip includes reading the body and any local delay since then. Otherwise the member's clock would
-        appear to be slow.
+        The measured round-trip time includes reading the response body and any local delay before this call. If that
+        time were excluded, the member's clock would appear to be behind.
         """
         ended_at = self.clock.now()
         reading = read_clock(response, ended_at=ended_at, seconds=self.clock.monotonic() - started_at)

@@ -104,9 +104,10 @@ def read_checks(response: MemberHttpResponse) -> HttpChecks:
 
 
 def read_clock(response: MemberHttpResponse, *, ended_at: datetime, seconds: float) -> ClockReading | None:
-    """Estimate the server's clock offset from the Date header, or return None if the header is missing or invalid.
+    """Estimate the server's clock offset from the Date header of a response.
 
-    `ended_at` is the local time at which the request completed, and `seconds` is an upper bound on its duration.
+    Returns None if the header is missing or invalid. `ended_at` is the local time at which the request completed, and
+    `seconds` is an upper bound on how long the request took.
     """
     try:
         date = parsedate_to_datetime(response.date or "")

@@ -52,7 +52,10 @@ def command_line(pid: int) -> tuple[str, ...]:
 
 
 def find_process(matches: CommandMatcher) -> ProcessHandle | None:
-    """Return a handle to the first other process that matches, or None. The caller must close the handle."""
+    """Return a handle to the first process whose command line matches, or None if there is no match.
+
+    The current process is excluded from the search. The caller must close the handle.
+    """
     for pid, command in command_lines():
         if matches(command):
             process = ProcessHandle.open(pid, matches)
@@ -71,9 +74,9 @@ def command_lines() -> Iterator[tuple[int, tuple[str, ...]]]:
 class ProcessHandle:
     """A handle for signaling and waiting for a process that may have been started by another program.
 
-    PIDs are reused, so a process is identified by its command line in /proc, never by a saved PID. Signals go through a
-    pidfd (pidfd_open(2), Linux 5.3) that is opened before the final check of the command line. A zombie process counts
-    as exited.
+    Because PIDs are reused, the process is identified by its command line in /proc, never by a saved PID. Signals are
+    sent through a pidfd (pidfd_open(2), Linux 5.3). The command line is checked again after the pidfd is opened, to
+    ensure that the pidfd refers to the right process. A zombie process is considered to have exited.
     """
 
     def __init__(self, pid: int, handle: int) -> None:
@@ -109,7 +112,10 @@ class ProcessHandle:
         return bool(poller.poll(max(0, int(seconds * 1000))))
 
     def terminate(self, *, until: float, check: Callable[[], object] = lambda: None) -> bool:
-        """Send SIGTERM, then SIGKILL shortly before the monotonic time `until`. Return whether the process exited."""
+        """Stop the process with SIGTERM, and return whether it exited.
+
+        If the process is still running shortly before the monotonic deadline `until`, it is sent SIGKILL.
+        """
         self.send_signal(signal.SIGCONT)  # a suspended process cannot handle SIGTERM
         self.send_signal(signal.SIGTERM)
         kill_margin_seconds = min(2.0, max(0.0, until - time.monotonic()) / 2)

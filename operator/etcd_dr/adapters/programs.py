@@ -118,7 +118,7 @@ def run_program(
 
 
 class _ProcessGuard:
-    """A context manager that kills a process on timeout, or on exit if the process is still running."""
+    """A context manager that kills a process if it times out or is still running when the context exits."""
 
     def __init__(self, process: subprocess.Popen[bytes], *, seconds: float | None) -> None:
         self._process = process
@@ -126,10 +126,10 @@ class _ProcessGuard:
         self.timed_out = False
 
     def kill(self) -> None:
-        """Kill the process group, unless the process has been reaped.
+        """Kill the process group, unless the process has already been reaped.
 
-        A process that has exited may have left children that keep its stdout open. Signaling the group is still safe,
-        because a PID is not reused until the process is reaped.
+        The group is killed even if the process has exited, because its children may still keep its stdout open. This is
+        safe because the PID cannot be reused until the process is reaped.
         """
         if self._process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
@@ -207,11 +207,12 @@ def run_interactive(
 ) -> tuple[int, str]:
     """Run a program that may prompt the user, and return its exit status and the tail of its stderr.
 
-    The program stays in this process's session, so that it exits with the session and can use the terminal. The calling
-    thread handles both input and output, because snapshot readers and writers must each stay on one thread. Memory use
-    is bounded by the pipe buffers.
+    The program runs in the same session as this process, so that it can use the terminal and exits when the session
+    ends. The calling thread handles both input and output, because snapshot readers and writers must each be used from
+    a single thread. Memory use is bounded by the pipe buffers.
 
-    Raises ProgramTimeout or InputNotConsumed. Exceptions from `stdin` and `write` propagate.
+    Raises ProgramTimeout if the program is idle for too long, and InputNotConsumed if it succeeds without reading all
+    of its input. Exceptions from `stdin` and `write` propagate.
     """
     stderr_tail = bytearray()
     input_consumed = threading.Event()
@@ -293,13 +294,15 @@ def write_to_terminal(text: str) -> None:
 def start_child(
     command: Sequence[str | Path], log: Path, environ: Mapping[str, str] | None = None
 ) -> subprocess.Popen[bytes]:
-    """Start a background program that is killed when this process exits. The caller must stop and reap it.
+    """Start a background program that is killed when this process exits.
 
-    Output is appended to `log`. A missing program is reported in the log and by exit status 1.
+    The caller must stop and reap the program. Its output is appended to `log`. If the program does not exist, the child
+    process writes an error to the log and exits with status 1.
 
-    A small Python launcher sets PR_SET_PDEATHSIG (prctl(2)) and then executes the program, because running code between
-    fork and exec is unsafe with gRPC's threads. Linux sends the signal when the parent *thread* exits, so all children
-    are started from one thread that lives as long as the interpreter.
+    A small Python launcher sets the parent-death signal (PR_SET_PDEATHSIG, prctl(2)) and then executes the program. The
+    launcher is needed because running code between fork and exec is unsafe while gRPC threads exist. Linux sends the
+    parent-death signal when the parent *thread* exits, so all children are started from one thread that runs until the
+    interpreter exits.
     """
     launcher = [sys.executable, "-I", "-S", "-c", _LAUNCHER_SCRIPT, str(os.getpid()), *map(str, command)]
     return _starter.submit(start_detached, launcher, log, environ).result()
@@ -330,10 +333,10 @@ def log_tail(log: Path, *, lines: int = 20) -> str:
 
 
 def free_ports(count: int, *, environ: Mapping[str, str] | None = None) -> list[int]:
-    """Return distinct free ports on 127.0.0.1, within `ETCD_DR_TEST_PORTS` if it is set.
+    """Return distinct free ports on 127.0.0.1, from the range in `ETCD_DR_TEST_PORTS` if it is set.
 
-    Ports from earlier calls are avoided, so that a stopped server can restart on its old ports. Another process may
-    take a port first, so callers should retry.
+    Ports returned by earlier calls are avoided, so that a stopped server can restart on its old ports. Another process
+    may bind a port before the caller does, so callers should retry with new ports after a conflict.
     """
     if environ is None:
         environ = os.environ

@@ -9,10 +9,10 @@ from urllib.request import getproxies, proxy_bypass
 
 
 def proxy_for(url: str) -> str | None:
-    """Return the proxy for `url`, or None for a direct connection. Raises ValueError if `url` is invalid.
+    """Return the proxy to use for `url`, or None if the connection should be direct.
 
-    Unlike Python's own matching, this supports networks and wildcards in NO_PROXY, because Kubernetes nodes use them.
-    Hostnames are never resolved.
+    Unlike Python's standard library, this function supports CIDR ranges and wildcards in NO_PROXY, because they are
+    common on Kubernetes nodes. Hostnames are never resolved. Raises ValueError if `url` is invalid.
     """
     parts = urlsplit(url)
     proxies = getproxies()

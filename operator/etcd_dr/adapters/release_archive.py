@@ -1,7 +1,9 @@
-"""Packs an etcd-dr release into a break-glass kit, and test-runs the release that a kit contains.
+"""Packs an etcd-dr release into a break-glass kit, and checks that the packed release can run.
 
-- Releases are compressed with zstd, which a minimal node may not have, so a kit contains a `.tar.gz` instead.
-- If etcd-dr runs from an extracted release, that directory is repacked and the original archive is not needed.
+- Releases are compressed with zstd, which might not be installed on a minimal node, so a kit contains a `.tar.gz`
+  archive instead.
+- If etcd-dr runs from an extracted release, the installation directory is repacked and the original archive is not
+  needed.
 - Archives are streamed, because they are about 100 MB compressed and 300 MB extracted.
 """
 
@@ -52,7 +54,7 @@ def local_architecture() -> str:
 
 class ReleaseArchiveFile:
     def __init__(self, file: Path) -> None:
-        """Scan the archive, so that a bad file is rejected before the kit is written."""
+        """Validate the release archive, so that an invalid file is rejected before a break-glass kit is written."""
         name_match = _ARCHIVE_NAME.fullmatch(file.name)
         if name_match is None:
             raise UsageError(
@@ -97,7 +99,11 @@ class ExtractedRelease:
 
 
 def find_release(archive_file: Path | None) -> ReleaseArchiveFile | ExtractedRelease | None:
-    """Return the release in `archive_file`, or else the running installation if it came from a release archive."""
+    """Return the etcd-dr release to include in a break-glass kit.
+
+    The release is `archive_file`, or the running installation if no file is given. Returns None if no file is given and
+    the running installation was not extracted from a release archive.
+    """
     if archive_file is not None:
         return ReleaseArchiveFile(archive_file)
     root = Path(sys.prefix).parent

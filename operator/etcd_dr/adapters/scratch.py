@@ -33,11 +33,11 @@ _GROWTH_ALLOWANCE = 0.05  # the database may have grown since its size was queri
 
 
 class _SharedScratchArea:
-    """Base class for temporary files and directories in a location that several etcd-dr processes may share.
+    """Base class for temporary files and directories in a location that several processes may share.
 
-    Each entry is locked with flock while in use. The kernel releases the lock when the process exits, so an unlocked
-    entry is abandoned. Process IDs would not work across containers. If disk space is low, all abandoned entries are
-    removed immediately.
+    Each file or directory is locked with flock while it is in use. The kernel releases the lock when the process exits,
+    so any unlocked entry has been abandoned. Locks are used instead of process IDs, because process IDs are not
+    meaningful across containers. If disk space is low, all abandoned entries are removed immediately.
     """
 
     kind: str
@@ -65,9 +65,9 @@ class _SharedScratchArea:
         return tuple(name for name in names if self._remove_if_unused(self._directory / name))
 
     def _create_entry(self, path: Path) -> int:
-        """Create the entry and return its file descriptor.
+        """Create the temporary file or directory at `path`, and return its file descriptor.
 
-        Raises FileNotFoundError if another process removes the entry before it is opened.
+        Raises FileNotFoundError if another process removes the path before this method can open it.
         """
         raise NotImplementedError
 
@@ -163,9 +163,9 @@ class DirectoryScratch(_SharedScratchArea):
 
 
 class MemoryScratch:
-    """A `ScratchSpace` of anonymous in-memory files.
+    """A `ScratchSpace` that creates anonymous in-memory files.
 
-    They count toward memory use, so each is limited to `limit_bytes`.
+    Each file is limited to `limit_bytes`, because its contents count toward memory usage.
     """
 
     def __init__(self, *, limit_bytes: int) -> None:

@@ -1,10 +1,11 @@
-"""Sign and verify store records according to the `trust` configuration.
+"""Sign and verify records in the backup store according to the `trust` configuration.
 
 The trusted signers are loaded when the store is opened, so that errors are reported early. The local signing key is
-implicitly trusted. It is loaded on first use, because read-only commands rarely need it.
+always trusted. That key is loaded on first use, because read-only commands rarely need it.
 
-A configuration may be copied to a machine that lacks the signing key, and that must not block a recovery. If the key
-file cannot be opened, records are written unsigned and a warning is logged. A file with invalid content is an error.
+If the signing key file cannot be opened, records are written unsigned and a warning is logged. This allows a recovery
+to run with a configuration that was copied to a machine without the key. If the file can be opened but has invalid
+content, an error is raised.
 """
 
 from __future__ import annotations
@@ -125,9 +126,9 @@ class SshSignatures:
 
     @cached_property
     def _local_names(self) -> dict[str, str]:
-        """The signer name by local public key.
+        """A mapping from the local public key to the name of its signer.
 
-        Key errors are suppressed, because they are irrelevant to read-only commands.
+        If the local key cannot be loaded, the mapping is empty, because read-only commands must work without that key.
         """
         with suppress(EtcdDrError):
             if (signer := load_local_signer(self._section, NoEvents())) is not None:

@@ -1,10 +1,11 @@
 """Load the local signing key and sign messages with it.
 
-Unencrypted Ed25519 keys in OpenSSH or PKCS#8 format are used in-process. Hardware keys, ECDSA keys, keys with a
-passphrase and keys in ssh-agent require ssh-keygen.
+This module signs directly with unencrypted Ed25519 keys in OpenSSH or PKCS#8 format. It runs ssh-keygen to use hardware
+keys, ECDSA keys, keys with a passphrase and keys in ssh-agent.
 
-Keys are passed to ssh-keygen as private in-memory files. This allows key files that ssh-keygen would reject because of
-their permissions or Windows line endings. A timeout prevents an unresponsive agent from blocking a snapshot.
+Each key is passed to ssh-keygen as a private in-memory copy, because ssh-keygen may reject the original file for its
+permissions or Windows line endings. ssh-keygen runs with a timeout, so that an unresponsive ssh-agent cannot block a
+backup.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ SSH_KEYGEN_TIMEOUT_SECONDS = 120.0
 _MAX_BYTES = 1 << 16
 _NO_PRIVATE_KEY = "No private key found"
 _KEY_NOT_IN_AGENT = rf"{_NO_PRIVATE_KEY}|Load key .*: (invalid format|error in libcrypto)"
-"""Errors for a key that is not in ssh-agent. OpenSSH 8.1 to 9.0 then try to load the public key as a private key."""
+"""Matches the errors that ssh-keygen prints if a key is not in ssh-agent.
+
+OpenSSH 8.1 to 9.0 report a "Load key" error in this case, because they try to load the public key as a private key.
+"""
 _USE_AGENT = "Add the key to ssh-agent, which prompts for the passphrase only once:"
 _START_AGENT = ShellCommand('eval "$(ssh-agent)"')
 _SSH_KEYGEN_ERRORS = (
@@ -273,7 +277,8 @@ class SshKeygenSigningKey:
 class EncryptedSigningKey:
     """A private key that is protected by a passphrase.
 
-    If ssh-agent does not have the key, the user is prompted once and the decrypted key is kept in memory.
+    If ssh-agent does not have the key, the user is prompted for the passphrase once, and the decrypted key is kept in
+    memory.
     """
 
     def __init__(self, public_key: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
@@ -302,9 +307,12 @@ def generate_key_pair() -> tuple[str, str]:
 
 
 def read_signing_key(path: Path, *, events: EventSink, program: SshKeygen | None = None) -> SigningKey:
-    """Load a signing key from a file. As with ssh, a `.pub` path selects the adjacent private key if it exists.
+    """Load a signing key from a file.
 
-    Raises FileUnreadable on failure. If the file cannot be opened, the exception's `__cause__` is the OSError.
+    If `path` is a `.pub` file and the private key is stored next to it, the private key is loaded instead, as in ssh.
+
+    Raises FileUnreadable on failure. If the file cannot be opened, the exception's `__cause__` is the underlying
+    OSError.
     """
     next_step = hint("Specify the path of the signing key with --signing-key FILE.", CREATE_SIGNING_KEY_HINT)
     text = as_utf8(read_user_file(path, "the signing key", limit_bytes=_MAX_BYTES, next_step=next_step))
@@ -333,7 +341,11 @@ def parse_signing_key(text: bytes, *, subject: str, program: SshKeygen | None = 
 
 
 def _warn_if_readable_by_others(path: Path, events: EventSink) -> None:
-    """Like ssh, check only files that the current user owns. Kubernetes Secret mounts are owned by root."""
+    """Log a warning if other users have access to the private key file.
+
+    As in ssh, the check applies only to files that the current user owns. This avoids a warning for mounted Kubernetes
+    Secrets, which are owned by root.
+    """
     file_stat = path.stat()
     if file_stat.st_uid == os.geteuid() and file_stat.st_mode & 0o077:
         mode = f"{stat.S_IMODE(file_stat.st_mode):04o}"
@@ -399,7 +411,10 @@ def _validate_key_type(key_type: str, subject: str) -> None:
 
 
 def _unsupported_key_error(line: str, text: bytes, *, subject: str) -> FileUnreadable:
-    """Return the error for a file that has no usable signing key. The content may be secret, so it is not quoted."""
+    """Return an error that explains why a file contains no usable signing key.
+
+    The error never quotes the file, because its content may be secret.
+    """
     content = text.decode(errors="replace")
     for pattern, message, next_step in _UNSUPPORTED_KEY_ERRORS:
         if re.search(pattern, line) or (pattern[0] != "^" and re.search(pattern, content)):

@@ -84,7 +84,10 @@ def format_public_key(blob: bytes) -> str:
 
 
 def parse_private_key_header(body: bytes) -> tuple[bytes, bytes]:
-    """Return the cipher name and public key, which OpenSSH stores unencrypted (PROTOCOL.key). Raises ValueError."""
+    """Return the cipher name and the public key from the header of an OpenSSH private key.
+
+    OpenSSH stores both fields unencrypted (PROTOCOL.key). Raises ValueError if the header is invalid.
+    """
     if not body.startswith(_PRIVATE_MAGIC):
         raise ValueError("not an OpenSSH private key")
     cipher, rest = _read_string(body[len(_PRIVATE_MAGIC) :])
@@ -98,7 +101,11 @@ def _build_signed_data(message: bytes, namespace: bytes, digest: bytes) -> bytes
 
 
 def _verify(key: bytes, signature: bytes, signed_data: bytes) -> None:
-    """Raise InvalidSignature for a mismatch, or ValueError for a malformed or unsupported key or signature."""
+    """Verify a signature against a public key and the signed data.
+
+    Raises InvalidSignature if the signature does not match. Raises ValueError if the key or the signature is malformed
+    or unsupported.
+    """
     key_type, key = _read_string(key)
     signature_type, rest = _read_string(signature)
     if signature_type != key_type:

@@ -1,6 +1,7 @@
 """Notification payloads for generic webhooks, Slack, PagerDuty and Microsoft Teams.
 
-If a message exceeds the receiver's size limit, the conditions that do not fit are replaced by their count.
+If a message would exceed the receiver's size limit, it lists only the alert conditions that fit and states how many
+were omitted.
 """
 
 from __future__ import annotations
@@ -39,10 +40,11 @@ def generic_body(notification: Notification) -> dict[str, Any]:
 
 
 def slack_body(notification: Notification) -> dict[str, Any]:
-    """Return the payload for Slack and compatible services.
+    """Return the webhook payload for Slack and Slack-compatible services.
 
-    Text is escaped, so that a member or bucket name cannot become a link or a mention. The service is unknown, so the
-    text must fit the lowest limit, Discord's 2,000 code points (webhook resource, `content`).
+    Text is escaped, so that a member or bucket name cannot become a link or a mention. Because the receiver could be
+    any compatible service, the text is kept within the strictest size limit, which is 2,000 code points on Discord (see
+    `content` in Discord's webhook documentation).
     """
     text = f"*{_escape_for_slack(notification.title, max_length=_SLACK_TITLE_CHARACTERS)}*"
     for index, item in enumerate(notification.items):
@@ -73,7 +75,11 @@ def _slack_condition(item: NotificationItem) -> str:
 
 
 def _slack_hint(text: str) -> str:
-    """Format a hint with one part per line, omitting a command that does not fit because truncating it is unsafe."""
+    """Format a hint for Slack, with its text and commands on separate lines.
+
+    If the hint is too long, the lines that do not fit are omitted entirely, because a truncated command would be unsafe
+    to run.
+    """
     lines: list[str] = []
     remaining = _SLACK_HINT_CHARACTERS
     for part in hint_parts(text):

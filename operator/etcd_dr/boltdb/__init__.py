@@ -1,18 +1,19 @@
-"""Read etcd database files without etcd: integrity, status, live keys and HashKV.
+"""Read etcd database files without etcd, to check their integrity and compute their status and HashKV.
 
 All snapshot verification depends on this package, which guarantees the following:
 
-- It needs only a file or a buffer. It uses no network and no configuration.
-- Only the `extending` module modifies a database, and only a copy that the caller created for that purpose.
-- Damaged or malicious input produces findings in `examine`, and SnapshotDamaged elsewhere. It never causes another
-  exception, a crash or a hang. Run time is linear in the file size.
+- The package needs only a file or a buffer. It uses no network and no configuration.
+- Only the `extending` module modifies a database, and it works on a copy that the caller created for that purpose.
+- If the input is damaged or malicious, `examine` reports findings and the other functions raise SnapshotDamaged. Such
+  input never causes a different exception, a crash or a hang. The run time is linear in the file size.
 - Every reachable page is checked. There is no faster mode with fewer checks, and results do not depend on the number of
   processes.
-- Private memory is nearly independent of the file size. The file is memory-mapped (see `window`), and about 16 bytes
-  per record are spilled to unnamed files.
+- Private memory usage is nearly independent of the file size. The file is memory-mapped (see `window`), and about 16
+  bytes per record are written to unnamed temporary files.
 
 Large files are read with the help of one worker process (see `worker_pool`). numpy is imported only after the pool is
-prepared, because it would otherwise start threads that prevent forking. The workflows decide how to act on findings.
+prepared, because importing it earlier would start threads that prevent forking. This package only reports problems, and
+the calling workflows decide how to handle them.
 """
 
 # ruff: noqa: PLC0415 - numpy must load after the worker pool is prepared
@@ -38,9 +39,9 @@ from etcd_dr.hints import ShellCommand, hint
 
 Source = Path | bytes | bytearray | memoryview
 Stop = Callable[[], object]
-"""A callback that is invoked many times per second.
+"""A cancellation callback that is invoked many times per second while a database is being read.
 
-It cancels the operation and its workers by raising an exception.
+To cancel the operation and stop its worker processes, the callback raises an exception.
 """
 
 
@@ -58,16 +59,19 @@ def examine(
     scratch: Path | None = None,
     stop: Stop | None = None,
 ) -> Examination:
-    """Check every reachable page and record of a database, and return its status and findings.
+    """Check every reachable page and record of a database, and return its status and any problems found.
 
     Raises FileUnreadable if the file cannot be read.
 
-    - `with_usage` and `check_trailer` accept None, which enables them only for small files.
-    - `before_bump` computes the input for `examination.bumped_hash_kv`.
-    - `values_behind` skips the validation of values up to this revision, because they were checked earlier.
-    - `status_hash` computes etcdutl's status hash, which requires reading every byte. If False, the hash is 0.
-    - `workers` is the number of processes, including this one. None selects it by file size.
-    - `scratch` is the directory for temporary files. If it is full, the check is slower.
+    - If `with_usage` or `check_trailer` is None, that option is enabled only for small files.
+    - `before_bump` computes the hash that `examination.bumped_hash_kv` takes as input.
+    - `values_behind` is the revision up to which values have already been validated. Those values are not validated
+      again.
+    - `status_hash` computes etcdutl's status hash, which requires reading every byte. If the option is False, the hash
+      is reported as 0.
+    - `workers` is the number of processes, including the current process. If it is None, the number depends on the file
+      size.
+    - `scratch` is the directory for temporary files. If it runs out of space, the check continues more slowly.
     """
     with worker_pool() as pool, open_source(source) as source_bytes:
         if check_trailer is None:
@@ -113,8 +117,9 @@ def hash_kv(
 ) -> HashKv:
     """Compute the HashKV that a member would return at `revision` after a compaction at `compact_revision`.
 
-    Both revisions default to the file's values. To tolerate a concurrent compaction, query the member first and pass
-    the compact revision from its response.
+    Both revisions default to the values stored in the file. To compare the result with a running member, query the
+    member first and pass the compact revision from its response. This keeps the hashes comparable even if the member is
+    compacted in the meantime.
 
     Raises SnapshotDamaged, FileUnreadable or RevisionUnavailable (with the reason `compacted`, `future` or
     `inconclusive`).
@@ -140,9 +145,10 @@ def placed_records(source: Source, bucket: bytes) -> Iterator[tuple[bytes, bytes
 
 
 def end_of_downgrade(source: Source) -> tuple[int, bytes] | None:
-    """Return the (offset, bytes) patch that cancels a downgrade to a version below 3.5, or None if none is pending.
+    """Return an (offset, bytes) patch that cancels a pending downgrade to an etcd version below 3.5.
 
-    etcd 3.5 does not start while such a downgrade is recorded. Raises SnapshotDamaged or FileUnreadable.
+    Return None if no such downgrade is pending. The patch is needed because etcd 3.5 does not start while the database
+    records such a downgrade. Raises SnapshotDamaged or FileUnreadable.
     """
     for key, value, offset in placed_records(source, b"cluster"):
         target = EtcdVersion.parse(parse_downgrade_target(value) or "") if key == b"downgrade" else None
@@ -169,8 +175,8 @@ def living_records(
 ) -> Iterator[tuple[bytes, memoryview]]:
     """Yield (key, encoded record) for each live key, newest first.
 
-    This starts more slowly than `FileVersions.live`, but uses bounded memory. Each record is valid until the next
-    iteration.
+    This function takes longer than `FileVersions.live` to yield its first result, but its memory usage is bounded. Each
+    record is valid only until the next iteration.
     """
     with worker_pool() as pool, open_source(source) as source_bytes:
         pool.prepare(source_bytes, processes=1, scratch=scratch)
@@ -197,10 +203,13 @@ def newest_records(source: Source) -> Iterator[tuple[bytes, bytes]]:
 
 @contextmanager
 def open_versions(source: Source, *, in_place: bool = True) -> Iterator[FileVersions]:
-    """Open the key history of a file that has passed `examine`.
+    """Yield a reader for the key history of a database file. The file must already have passed `examine`.
 
-    With `in_place`, pages stay mapped after they are read. Otherwise they are copied, and each record keeps its page in
-    memory. Raises SnapshotDamaged or FileUnreadable, including from within the `with` block.
+    If `in_place` is True, pages are read through a memory mapping and stay mapped. If it is False, pages are copied,
+    and each copy stays in memory as long as one of its records is referenced.
+
+    SnapshotDamaged or FileUnreadable can be raised both when the file is opened and when it is read inside the `with`
+    block.
     """
     with _open_reader(source, in_place=in_place) as read_at:
         yield FileVersions(read_at)

@@ -18,13 +18,14 @@ class Image:
         self.view = view
         self.size = len(view)
         self.data_size = data_size
-        """The size in bytes, excluding the trailer."""
+        """The size of the database in bytes, excluding the trailing checksum."""
         self._sliding_views: dict[int, NDArray[np.void]] = {}
 
     def gather(self, offsets: Ints, width: int) -> Bytes:
-        """Return a new array with one row of `width` bytes for each offset.
+        """Read `width` bytes at each offset, and return them as the rows of a new array.
 
-        Bytes past the end of the buffer read as zeros. This is only a safeguard, and callers must check page bounds.
+        As a safeguard, bytes past the end of the buffer are returned as zeros. Callers must still check that their
+        reads stay within a page.
         """
         last = self.size - width
         if len(offsets) == 0 or last < 0 or int(offsets.max()) > last:

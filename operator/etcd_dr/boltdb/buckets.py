@@ -1,14 +1,15 @@
 """Open a database, and read its freelist and all buckets other than `key`.
 
-- A bucket either has a root page, or is stored inline as a leaf page in its parent's value (bbolt bucket.go,
+- A bucket either has its own root page, or is stored inline in its entry in the parent bucket (bbolt bucket.go,
   openBucket).
-- These buckets (members, leases, users) are small, so their records are read one at a time.
-- etcd does not nest buckets, but bbolt allows it. A nested bucket is checked completely and appears as a key without a
-  value, as it does in a bbolt cursor.
-- etcd normally stores no freelist (NoFreelistSync), and all unreferenced pages are free. A stored freelist must list
-  exactly the unused pages, once each (bbolt tx_check.go). Its own pages count as used. Freelist errors do not make any
-  record unreadable.
-- Damage is reported as findings instead of exceptions.
+- The buckets that this module reads, such as those for members, leases and users, are small, so their records are read
+  one at a time.
+- etcd does not nest buckets, but bbolt allows nesting. A nested bucket is checked completely and appears as a key
+  without a value, as it does in a bbolt cursor.
+- etcd normally stores no freelist (NoFreelistSync), in which case all unreferenced pages are free. If a freelist is
+  stored, it must list every unused page exactly once, and no other pages (bbolt tx_check.go). The pages that hold the
+  freelist count as used. Errors in the freelist do not make any record unreadable.
+- Damage is reported through findings, and does not raise an exception.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ _MAX_NESTING = 16
 
 _LEAF_BATCH_SIZE = 64
 _EXTENDED_COUNT = 0xFFFF
-"""This count means that the first entry holds the actual count (common/page.go, FreelistPageCount)."""
+"""A special element count in the header of a freelist page.
+
+It means that the actual count is stored in the first entry of the list (common/page.go, FreelistPageCount).
+"""
 KEY_BUCKET = b"key"
 
 
@@ -50,11 +54,11 @@ class Bucket:
     root: int
     """The root page ID, or 0 for an inline bucket."""
     page: int
-    """The page that holds the bucket's entry."""
+    """The ID of the page that holds this bucket's entry in its parent bucket."""
     offset: int
-    """The file offset of the entry's value."""
+    """The file offset of the value that represents this bucket in its parent bucket."""
     size: int
-    """The size of the entry's value in bytes."""
+    """The size in bytes of the value that represents this bucket in its parent bucket."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +194,10 @@ def _inline_count(pages: Pages, bucket: Bucket, offset: int, size: int) -> int |
 
 
 def _claim_freelist(pages: Pages, meta: Meta) -> Words | None:
-    """Claim the freelist's own pages, and return the free page IDs, or None if the list is absent or unreadable."""
+    """Read the freelist, mark the pages that store it as used, and return the IDs of the free pages.
+
+    Return None if the freelist is absent or unreadable.
+    """
     if not meta.freelist_synced:
         return None
     location = f"freelist, page {meta.freelist}"
@@ -218,7 +225,7 @@ def _claim_freelist(pages: Pages, meta: Meta) -> Words | None:
 
 
 def check_freelist(pages: Pages, free: Words) -> None:
-    """Compare the freelist with the claimed pages. Call this after all buckets have been traversed."""
+    """Check that the freelist contains exactly the unused pages. Call this after traversing all buckets."""
     findings = pages.findings
     outside = (free < 2) | (free >= pages.limit)
     for index in findings.sample(np.flatnonzero(outside)):
@@ -264,9 +271,10 @@ class Database:
 
 
 def open_database(source: OpenedSource, findings: Findings, *, in_place: bool = True) -> Database | None:
-    """Read the meta page, the freelist and the root bucket. Return None if neither meta page is valid.
+    """Open a database by reading its meta page, freelist and root bucket.
 
-    With `in_place`, all pages are read through the mapping and stay mapped. Otherwise a `Window` manages the mapping.
+    Return None if neither meta page is valid. If `in_place` is True, all pages are read through the memory mapping and
+    stay mapped. If it is False, a `Window` decides which parts of the file stay mapped.
     """
     meta = read_meta(source.view, data_size=source.data_size, findings=findings)
     if meta is None:

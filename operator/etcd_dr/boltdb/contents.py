@@ -1,8 +1,8 @@
 """Parse etcd's metadata buckets: members, alarms, versions, Raft state, leases and users.
 
 The formats are defined in etcd's server/storage/schema. Unknown buckets and keys are ignored, because a newer etcd may
-have written them. A known record that fails to parse is reported as an error. The lists of members and alarms are
-bounded, even for a malicious file.
+have written them. If a known record cannot be parsed, an error is reported. The lists of members and alarms have a
+maximum length, so that a malicious file cannot make them arbitrarily long.
 """
 
 from __future__ import annotations
@@ -168,7 +168,10 @@ def _read_version(value: bytes) -> str:
 
 
 def parse_downgrade_target(value: bytes) -> str | None:
-    """Return the target version, or None if no downgrade is in progress. Raises ValueError."""
+    """Return the target version of a downgrade record, or None if no downgrade is in progress.
+
+    Raises ValueError if the record is invalid.
+    """
     document = _parse_json_object(value)
     if document.get("enabled") is not True:
         return None
@@ -200,4 +203,7 @@ _FIELD_PARSERS: dict[tuple[bytes, bytes], tuple[str, Callable[[bytes], object]]]
     (b"meta", b"storageVersion"): ("storage_version", _read_version),
     (b"meta", b"confState"): ("raft", _read_raft_members),
 }
-"""Maps (bucket, key) to an attribute name and a parser. If the name is empty, the value is only validated."""
+"""Maps each (bucket, key) pair to an attribute name and a function that parses the value.
+
+If the attribute name is empty, the value is validated but not stored.
+"""

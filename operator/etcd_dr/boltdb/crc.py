@@ -10,11 +10,14 @@ from importlib.util import find_spec, module_from_spec
 _CASTAGNOLI = 0x82F63B78
 _ONE = 1 << 31
 _BYTE = 1 << 23
-"""x^8 in reflected bit order."""
+"""The polynomial x^8, in the reflected bit order that CRC-32C uses."""
 
 
 def _load_crc32c() -> Callable[..., int]:
-    """Load the extension module directly, because importing the package takes a fifth of each worker's startup time."""
+    """Load the C extension of the `crc32c` package directly, and return its checksum function.
+
+    Importing the package normally would account for a fifth of the time needed to start a worker process.
+    """
     package = find_spec("crc32c")
     locations = package.submodule_search_locations if package is not None else None
     spec = PathFinder.find_spec("_crc32c", locations)
@@ -47,7 +50,10 @@ def _multiply(left: int, right: int) -> int:
 
 
 def _shift(length_bytes: int) -> int:
-    """Return x^(8 * length_bytes), using one cached factor for each byte of the length."""
+    """Return x^(8 * length_bytes) modulo the CRC-32C polynomial.
+
+    The result is the product of cached factors, one for each base-256 digit of `length_bytes`.
+    """
     factor = _ONE
     position = 0
     while length_bytes:
@@ -60,7 +66,7 @@ def _shift(length_bytes: int) -> int:
 
 @cache
 def _power(position: int, digit: int) -> int:
-    """Return x^(8 * digit * 256^position)."""
+    """Return x^(8 * digit * 256^position) modulo the CRC-32C polynomial."""
     if digit == 1:
         return _BYTE if position == 0 else _multiply(_power(position - 1, 255), _power(position - 1, 1))
     half = _power(position, digit // 2)

@@ -1,17 +1,21 @@
 """Check a complete database file, and compute its status and HashKV.
 
-The live key count and HashKV require that no bucket has errors.
+The live key count and HashKV are computed only if no errors were found in any bucket.
 
-HashKV at revision R and compact revision C is the CRC-32C of "key", followed by the key and value of each record in
-order (etcd mvcc/kvstore.go, hashByRev; mvcc/hash.go, kvHasher). It omits:
+For a revision R and a compact revision C, HashKV is the CRC-32C of the string "key", followed by the key and value of
+each record in order (etcd mvcc/kvstore.go, hashByRev; mvcc/hash.go, kvHasher). The following records are excluded from
+the hash:
 
 1. Records after R.
-2. Records up to C that are superseded as of R, or whose key is deleted as of R.
-3. Deletions at C. Compaction removes them in etcd before 3.5.16 and 3.4.34, and keeps them in later versions.
+2. Records up to C whose key has been overwritten or deleted as of R.
+3. Deletions at C. Compaction removes these records in etcd before 3.5.16 and 3.4.34, and keeps them in later versions.
 
-A file contains every record after its compact revision and the latest earlier record of each key, so it supports any C
-from its compact revision to R. etcd skips rule 2 if no key is live at R. The hash then depends on the progress of the
-member's compaction, and can be computed only if that compaction has finished in the file.
+A file contains every record after its own compact revision, and the latest earlier record of each key. The hash can
+therefore be computed for any C between the file's compact revision and R.
+
+There is one exception: if no key is live at R, etcd does not apply rule 2, so the hash depends on how far the member's
+compaction has progressed. In that case, the hash can be computed only if the file shows that the compaction has
+finished.
 """
 
 from __future__ import annotations
@@ -216,9 +220,10 @@ def _compute_hash_kv(
     *,
     before_bump: bool = False,
 ) -> tuple[HashKv, int | None]:
-    """Return the HashKV and, if they were counted, the number of live keys. Raises _Inconclusive.
+    """Return the HashKV and the number of live keys, which is None if the keys were not counted.
 
-    The reader must have completed a check with key hashes and without errors.
+    `reader` must already have checked the records and hashed their keys without finding errors. Raises _Inconclusive if
+    the HashKV cannot be determined from the file.
     """
     end = reader.records_up_to(revision)
     compacted = reader.records_up_to(compact_revision)
@@ -333,8 +338,9 @@ def bumped_hash_kv(compacted_hash: int, *, last_revision: int, bump: int) -> Has
     etcdutl appends a record with an empty value at the last revision plus N, and schedules a compaction at that
     revision (snapshot/v3_snapshot.go, modifyLatestRevision). All earlier records therefore count as compacted.
 
-    `compacted_hash` is the file's HashKV after a compaction at `last_revision`. It must come from `examine` with
-    `before_bump`, because the new record supersedes the record of any earlier bump. `bump` must be positive.
+    `bump` is N, and must be positive. `compacted_hash` is the file's HashKV after a compaction at `last_revision`.
+    Compute it by calling `examine` with `before_bump=True`. That option excludes the records of earlier revision bumps,
+    which the appended record supersedes.
     """
     revision = last_revision + bump
     return HashKv(crc32c(_REVISION_KEY.pack(revision, b"_", 0), compacted_hash), revision, revision)

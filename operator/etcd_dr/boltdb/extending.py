@@ -66,9 +66,10 @@ _BATCH_ROWS = 1 << 13
 
 @dataclass(frozen=True, slots=True)
 class _NewLeaves:
-    """A batch of consecutive leaves that have been allocated but not yet written.
+    """A batch of consecutive leaf pages that have been allocated but not yet written.
 
-    `part` selects the rows, and `boundaries` divides them into leaves. `pages` holds the page count of each leaf.
+    `part` selects the records in `rows` that belong to this batch, and `boundaries` divides those records into leaves.
+    `pages` holds the number of pages that each leaf occupies.
     """
 
     rows: RecordRows
@@ -144,10 +145,12 @@ def extend_database(
 ) -> int:
     """Append records to the `key` bucket, and return the new database size in bytes.
 
-    The database must be intact and have no trailer. `buckets` replaces the complete contents of small buckets.
-    `on_layout_done` is called when the original part of the file is final, so that the caller can start hashing it.
+    The database must be intact and have no trailing checksum. `buckets` maps the names of small buckets to contents
+    that completely replace their existing contents. `on_layout_done` is called as soon as the original part of the file
+    will no longer change, so that the caller can start hashing that part.
 
-    Raises SnapshotDamaged if the file is not an etcd database. OSError and exceptions from `stop` propagate.
+    Raises SnapshotDamaged if the file is not an etcd database. Any OSError, and any exception raised by `stop`, is
+    passed on to the caller.
     """
     with path.open("r+b") as file:
         try:
@@ -267,10 +270,10 @@ class _DatabaseAppender:
         return [(element.key, element.child) for element in self._pages.page(page).elements()]
 
     def _right_edge(self, root: int, cut: bytes | None) -> list[list[_Child]]:
-        """Return the children of the last branch on each level, from the root down.
+        """Return the children of the rightmost branch page on each level of the tree, from the root down.
 
-        The result is empty if the root is a leaf. If `cut` is given, it must be the separator of a leaf, and the tree
-        is treated as ending before that leaf.
+        The result is empty if the root is a leaf. If `cut` is given, it must be the separator key of a leaf. That leaf
+        and all leaves after it are ignored.
         """
         edge: list[list[_Child]] = []
         page = self._pages.page(root)
@@ -350,9 +353,10 @@ class _DatabaseAppender:
         return self._write_page(LEAF_FLAG, len(table), b"".join(elements), b"".join(data))
 
     def _write_branches(self, children: list[_Child]) -> Iterator[_Child]:
-        """Write and yield parent branches for the children, with at least two children per branch.
+        """Write branch pages that point to `children`, and yield the first key and page ID of each branch.
 
-        etcd panics when it deletes a key under a branch with a single child (bbolt node.go, rebalance).
+        Every branch has at least two children, because etcd panics when it deletes a key under a branch with a single
+        child (bbolt node.go, rebalance).
         """
         capacity = int(self._meta.page_size * _FILL_FRACTION) - PAGE_HEADER.size
         start = 0

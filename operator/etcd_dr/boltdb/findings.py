@@ -15,13 +15,17 @@ MAX_WARNINGS = 50
 _MAX_PER_CODE = 25
 _LIMITS = {DamageSeverity.ERROR: MAX_ERRORS, DamageSeverity.WARNING: MAX_WARNINGS}
 PlainFindings = tuple[list[tuple[str, str, str, str]], list[int], bool]
-"""Findings serialized for another process: the listed findings, the totals by severity, and `is_incomplete`."""
+"""A form of `Findings` that can be sent to another process.
+
+The tuple contains the list of findings, the total count for each severity, and the `is_incomplete` flag.
+"""
 
 
 class Findings:
-    """Collects findings in order of discovery. Findings beyond the limits are counted but not listed.
+    """Collects the problems found in a database, in the order in which they are discovered.
 
-    Each severity and each code has its own limit, so that many findings of one kind cannot hide another kind.
+    Only a limited number of findings are stored, and the rest are just counted. Each severity and each code has a
+    separate limit, so that many findings of one kind cannot hide findings of another kind.
     """
 
     def __init__(self) -> None:
@@ -53,7 +57,10 @@ class Findings:
             self._findings.append(finding)
 
     def sample(self, indices: Ints) -> list[int]:
-        """Return as many indexes as can be listed for one code, and count the rest as suppressed errors."""
+        """Truncate `indices` to the maximum number of findings per error code, and return the result.
+
+        Each omitted index is counted as a suppressed error.
+        """
         self.suppress(errors=max(0, len(indices) - _MAX_PER_CODE), warnings=0)
         return list(map(int, indices[:_MAX_PER_CODE]))
 

@@ -1,11 +1,12 @@
-"""Find the latest record of each key from key hashes, for the live key count and HashKV.
+"""Use key hashes to find the latest record of each key, as needed to count live keys and compute HashKV.
 
-Each record is represented by a tagged hash (see `Keyspace.key_hashes`), in revision order. The upper 63 bits identify
-the key, and the lowest bit marks a deletion. The hashes are stored in append-only files between phases.
+Each record is represented by a 64-bit hash (see `Keyspace.key_hashes`), whose upper 63 bits identify the key and whose
+lowest bit marks a deletion. The hashes are kept in revision order, and are stored in append-only files between
+processing phases.
 
-Keys are partitioned by the highest bits of their hashes. Partitions are independent, which bounds memory use and allows
-parallel processing. If a partition grows large because a few keys have many revisions, superseded records are discarded
-while it is being collected.
+Keys are divided into partitions by the highest bits of their hashes. Each partition is processed independently, which
+limits memory usage and allows parallel processing. If a partition grows large because a few keys have many revisions,
+its superseded records are discarded before more records are added.
 """
 
 from __future__ import annotations
@@ -23,11 +24,17 @@ from etcd_dr.boltdb.arrays import Flags, Ints, Words
 from etcd_dr.boltdb.worker_pool import SpillFiles
 
 Segment = tuple[int, int, int]
-"""The location of stored words: process index, byte offset and word count."""
+"""The location of data in a `WordStore`: the process index, the byte offset and the number of 64-bit words."""
 COUNT_PARTITION_RECORDS = 1_048_576
-"""Records per partition when counting live keys, which sorts a single array in place."""
+"""The number of records per partition when counting live keys.
+
+These partitions can be large, because counting only sorts a single array in place.
+"""
 MARK_PARTITION_RECORDS = 524_288
-"""Records per partition when marking dropped records, which needs several additional arrays."""
+"""The number of records per partition when marking the records that a compaction would drop.
+
+These partitions are smaller than those used to count keys, because marking needs several additional arrays.
+"""
 _TAG = np.uint64(1)
 _MIN_PARALLEL_RECORDS = 100_000
 _SPARE_CAPACITY = 16
@@ -69,9 +76,10 @@ class WordStore:
 
 
 class DropMarks:
-    """A bitmap of the records that a compaction would drop, optionally shared between processes through a file.
+    """A bitmap of the records that a compaction would drop. Processes can share the bitmap through a file.
 
-    Each process writes to its own row, because concurrent updates of the same byte could overwrite each other.
+    Each process writes to its own row of the bitmap, because concurrent updates of the same byte could overwrite each
+    other.
     """
 
     def __init__(self, record_count: int, *, file: int = -1, process_index: int = 0, processes: int = 1) -> None:
@@ -82,7 +90,7 @@ class DropMarks:
         self._writable_row = self._rows[process_index]
 
     def mark(self, ordinals: Ints) -> None:
-        """Mark the records with these ordinals, which must be in ascending order."""
+        """Mark the records at the given positions as dropped. `ordinals` must be in ascending order."""
         if len(ordinals):
             byte = ordinals >> 3
             firsts = np.flatnonzero(np.append(True, byte[1:] != byte[:-1]))
@@ -139,9 +147,9 @@ class Partitioning:
         marks: DropMarks,
         dropped_hash: int | None = None,
     ) -> int:
-        """Mark the superseded and deleted records in a partition, and return its number of live keys.
+        """Mark a partition's superseded and deleted records as dropped, and return its number of live keys.
 
-        Records whose hash is `dropped_hash` are always marked.
+        Records whose key hash equals `dropped_hash` are always marked as dropped.
         """
         ordinals = [np.zeros(0, dtype=np.int64)]
         hashes = [np.zeros(0, dtype=np.uint64)]

@@ -27,14 +27,17 @@ _REVISION = np.dtype(
 class RevisionKeys:
     """An array of revision keys, each decoded into two integers for fast comparison.
 
-    A key consists of a main revision, a sub revision and an optional deletion marker. The integers of a malformed key
-    are meaningless, but safe to compare.
+    A revision key consists of a main revision, a sub revision and an optional deletion marker. A malformed key is
+    decoded into meaningless integers, but comparing them is still safe.
     """
 
     def __init__(self, main: Words, marked_sub: Words, malformed: Flags | None = None) -> None:
         self.main = main
         self.marked_sub = marked_sub
-        """Twice the sub revision, plus one for a deletion. This preserves the byte order of the keys."""
+        """The sub revision multiplied by two, plus one if the record is a deletion.
+
+        With this encoding, the decoded keys sort in the same order as their raw bytes.
+        """
         self._malformed = malformed
 
     @classmethod

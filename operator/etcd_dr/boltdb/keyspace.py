@@ -1,8 +1,8 @@
 """Read and validate the `key` bucket, which holds every stored revision of every key.
 
-The leaves are divided into independent chunks of about 16,000 records, which any process can read in any order. Record
-offsets refer to `RecordBatch.image`, which is the file itself unless a `Window` copied the pages. Unreadable records
-are reported and skipped.
+The bucket's leaf pages are divided into independent chunks of about 16,000 records, which any process can read in any
+order. Record offsets are relative to `RecordBatch.image`, which is either the mapped file or a copy of the pages made
+by a `Window`. Unreadable records are reported and skipped.
 """
 
 from __future__ import annotations
@@ -83,13 +83,16 @@ class Keyspace:
             yield records
 
     def spans(self, chunk: int) -> PageSpans:
-        """Return the valid leaves of a chunk without reporting damage. Raises UnevenTree."""
+        """Return the locations of a chunk's valid leaf pages, without reporting damaged pages.
+
+        Raises UnevenTree if the chunk contains a branch page.
+        """
         return self._load_chunk(chunk, Findings())[1]
 
     def leaf_sizes(self, chunk: int) -> PageSpans:
-        """Return the sizes of a chunk's leaves, reading as few headers as possible.
+        """Return the locations and sizes of a chunk's leaf pages, reading as few page headers as possible.
 
-        Pass the leaves to `validate_spans` before reading their records.
+        The pages may not have been validated, so pass the result to `validate_spans` before reading any records.
         """
         leaves = self._leaves.part(self.first_leaf(chunk), self.first_leaf(chunk + 1))
         pages = self._pages
@@ -113,9 +116,10 @@ class Keyspace:
             yield first, _read_batch(self._pages, spans.part(first, last), Findings())
 
     def _load_chunk(self, chunk: int, findings: Findings) -> tuple[Leaves[RevisionKeys], PageSpans, Ints]:
-        """Return the leaves of a chunk, the spans of the valid leaves, and their indexes.
+        """Return a chunk's leaf pages, the locations of the valid leaves, and the indexes of the valid leaves.
 
-        The first result also includes the leaf after the chunk, which supplies the upper bound.
+        The first item also includes the first leaf of the next chunk, because that leaf provides the upper bound for
+        this chunk's keys.
         """
         size = self._leaves_per_chunk
         leaves = self._leaves.part(chunk * size, (chunk + 1) * size + 1)
@@ -124,13 +128,16 @@ class Keyspace:
         return leaves, *read_leaf_spans(self._pages.with_findings(findings), leaves.page[:size], where=KEY_BUCKET_LABEL)
 
     def unclaimed_overflow(self, spans: PageSpans) -> Words:
-        """Return flattened (page ID, overflow count) pairs for the leaves with unclaimed overflow pages."""
+        """Return the leaves whose overflow pages have not been marked as visited yet.
+
+        The result is a flat array of (page ID, number of overflow pages) pairs.
+        """
         overflow = spans.span // self._pages.page_size - 1
         is_unclaimed = (overflow > 0) & isinstance(self._leaves, LazyLeaves)
         return np.stack([spans.page[is_unclaimed], overflow[is_unclaimed]], axis=1).reshape(-1).view(np.uint64)
 
     def release(self) -> None:
-        """Release the mapped parts of the file before the next phase allocates memory."""
+        """Release the memory-mapped parts of the file, to free memory for the next processing phase."""
         if self._pages.window is not None:
             self._pages.window.close()
 

@@ -1,16 +1,17 @@
 """Validate `mvccpb.KeyValue` records and hash their keys, in batches with numpy.
 
-etcd always writes the fields in the same order, and omits zero values (kv.proto): key, create revision, mod revision,
-version, value and lease. `fits_layout` checks this layout one field at a time across all records. A record with another
-layout may still be valid, and is passed to `validate_record`.
+etcd omits fields with zero values, and always writes the others in this order (kv.proto): key, create revision, mod
+revision, version, value and lease. `fits_layout` checks this layout for all records at once, one field at a time. A
+record with a different layout may still be valid, so it is checked individually by `validate_record`.
 
-In a put, the mod revision equals the record's revision, the create revision is between 1 and the mod revision, and the
-version is at least 1. A deletion contains only the key. `etcdutl snapshot restore --bump-revision` writes an empty
-record (v3_snapshot.go), whose key is treated as empty.
+In a put record, the mod revision equals the record's revision, the create revision is between 1 and the mod revision,
+and the version is at least 1. A deletion record contains only the key. `etcdutl snapshot restore --bump-revision`
+writes an empty record (v3_snapshot.go), which is treated as having an empty key.
 
-Keys are compared by 64-bit hash, so that they need not be stored. With 3 million keys, a collision occurs once in four
-million runs. Each run uses a new salt, and multiplies every word of a key by two secret factors, so a file cannot be
-crafted to cause collisions. A hash depends only on the key and the salt, so all processes agree.
+Keys are compared by their 64-bit hashes, so that the keys themselves do not have to be stored. With 3 million keys, a
+collision occurs once in four million runs. A file cannot be crafted to cause collisions, because each run uses a new
+salt and multiplies every 8-byte word of a key by two secret factors. A hash depends only on the key and the salt, so
+all processes compute the same value.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ from etcd_dr.boltdb.arrays import Bytes, Flags, Image, Ints, Words
 from etcd_dr.domain.protobuf import MalformedProtobuf, ProtobufMessage, parse_protobuf, to_int64
 
 HEAD_BYTES = 24
-"""The size of one read that covers a revision key and the first bytes of its value."""
+"""The number of bytes to read from a record to get its revision key and the start of its value."""
 _KEY_TAG = 0x0A
 _LONG_KEY_BYTES = 1024
-"""Longer keys are rare, and are hashed individually."""
+"""The maximum length of a key that is hashed in a batch. Longer keys are rare, and are hashed individually."""
 _BATCH_ROWS = 8192
 _LOW_BYTES = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64)
 _CREATE_TAG = 0x10
@@ -47,7 +48,7 @@ class UserKeys:
     start: Ints
     size: Ints
     needs_parsing: Flags
-    """True for records that do not start with a key of 1 to 16,383 bytes."""
+    """Whether each record must be fully parsed because it does not start with a key of 1 to 16,383 bytes."""
 
 
 def locate_keys(heads: Bytes, records: Ints, value: Ints, end: Ints) -> UserKeys:
@@ -88,7 +89,7 @@ class KeyHasher:
 
     @property
     def empty_key_hash(self) -> int:
-        """The tagged hash of a put with an empty key, which only a revision bump writes."""
+        """The key hash of a put record with an empty key. Such a record is written only by a revision bump."""
         return self._hash_key(b"") & ~1
 
     def hashes(self, image: Image, keys: UserKeys, value: Ints, end: Ints) -> Words:
@@ -186,7 +187,10 @@ def _parse_strictly(value: memoryview) -> ProtobufMessage:
 
 
 def fits_layout(image: Image, keys: UserKeys, end: Ints, *, main: Words, is_tombstone: Flags) -> Flags:
-    """Return a mask of the valid records with etcd's standard layout. Check the others with `validate_record`."""
+    """Return a mask of the records that are valid and use etcd's standard field layout.
+
+    The caller must check the remaining records individually with `validate_record`.
+    """
     after_key = keys.start + keys.size
     if not is_tombstone.any():
         return ~keys.needs_parsing & _puts_fit(image, after_key, end, main)
@@ -222,9 +226,10 @@ def are_first_versions(image: Image, keys: UserKeys, end: Ints) -> Flags:
 
 
 def _check_put_fields(words: int, image: Image, offset: Ints, end: Ints, main: Words) -> Flags:
-    """Check the revisions, version, value length and lease of each record.
+    """Return a mask of the put records whose revisions, version, value length and lease are valid.
 
-    A record is rejected if the fields before its value data do not fit in `words` 8-byte words.
+    This function reads `8 * words` bytes after each key. If the fields between the key and the value data are longer
+    than that, the record does not pass the check.
     """
     table = image.gather(offset, 8 * words).view("<u8")
     window = [np.ascontiguousarray(table[:, column], dtype=np.uint64) for column in range(words)]
@@ -255,9 +260,10 @@ def _check_put_fields(words: int, image: Image, offset: Ints, end: Ints, main: W
 
 
 def _read_varint_field(word: Words, tag: int) -> tuple[Words, Words, Flags]:
-    """Read a tag byte and a varint of at most seven bytes from each word.
+    """Read a protobuf field, consisting of a tag byte and a varint of up to seven bytes, from each 64-bit word.
 
-    Return the varint's 7-bit groups (one per byte), the field's length in bits, and whether the field is present.
+    Return three arrays: the 7-bit groups of each varint (one group per byte), the length of each field in bits, and
+    whether each field is present.
     """
     terminators = ~word
     terminators &= np.uint64(0x8080_8080_8080_8000)
@@ -292,7 +298,10 @@ def _merge_groups(groups: Words, low: int, high: int, gap: int) -> Words:
 
 
 def _shift_window(window: list[Words], bits: Words) -> list[Words]:
-    """Shift each record's multiword window right by 16 to 64 bits, filling with zeros."""
+    """Treat each record's words in `window` as one large integer, and shift it right by `bits`.
+
+    Each shift must be between 16 and 64 bits. The vacated bits are filled with zeros.
+    """
     carry_shift = np.uint64(64) - bits
     shifted = [word >> bits for word in window]
     for index, following in enumerate(window[1:]):

@@ -1,16 +1,19 @@
 """Read the `key` bucket in parallel with worker processes.
 
-- Work proceeds in sequential phases. Each phase is a queue of numbered tasks, which are chunks or key partitions.
-  Results are returned in task order and do not depend on which process computed them.
-- The first phase, `CheckChunk`, produces the `ChunkTable`, which gives each record an ordinal.
-- Key hashes that do not fit in the spill files are recomputed for each partition. This is slower, but needs little
-  additional memory.
-- Memory use is one byte per page, one bit per record and process, and a few integers per branch and chunk.
-- Workers are used only if the tree traversal skipped no pages, so that all processes see the same leaves. A spawned
-  worker repeats the traversal, which is cheap and deterministic.
+- The work is divided into phases that run one after another. Each phase has a queue of numbered tasks, and each task
+  processes one chunk of records or one partition of keys. Results are returned in task order and do not depend on which
+  process computed them.
+- The first phase, `CheckChunk`, produces the `ChunkTable`, which assigns a sequential number (an ordinal) to each
+  record.
+- If the key hashes do not fit in the temporary files, they are recomputed for each partition. This is slower, but needs
+  little additional memory.
+- Reading needs one byte of memory per page, one bit per record for each process, and a few integers for each branch
+  page and each chunk.
+- Workers are used only if no pages were skipped while traversing the tree, because all processes must see the same
+  leaves. A worker that is spawned rather than forked repeats the traversal, which is fast and deterministic.
 
-A worker is either a fork or `python -m etcd_dr.boltdb.parallel NUMBER FILE QUEUE MARKS HASHES...`. It reads one JSON
-request per line, writes at most one response, and exits at the end of its input.
+A worker is either forked or spawned as `python -m etcd_dr.boltdb.parallel NUMBER FILE QUEUE MARKS HASHES...`. It reads
+one JSON request per line, writes at most one response to each request, and exits at the end of its input.
 """
 
 from __future__ import annotations
@@ -57,12 +60,14 @@ _NO_WORDS = np.zeros(0, dtype=np.uint64)
 
 @dataclass(frozen=True, slots=True)
 class CheckChunk:
-    """The phase that checks the records of each chunk.
+    """The processing phase that checks the records of each chunk.
 
-    - `values` also validates the KeyValue messages after revision `values_behind`.
-    - `hashes` stores the key hashes for later phases.
-    - `sums` computes the CRC-32C of the records.
-    - `usage` counts records by prefix, which requires that one process reads all chunks.
+    Each of the following flags enables an additional step:
+
+    - `values`: validate the KeyValue messages that are newer than revision `values_behind`.
+    - `hashes`: store the key hashes for later phases.
+    - `sums`: compute the CRC-32C of the records.
+    - `usage`: count the records by key prefix. This step requires a single process to read all chunks.
     """
 
     values: bool
@@ -78,10 +83,10 @@ class CountLive: ...
 
 @dataclass(frozen=True, slots=True)
 class MarkDropped:
-    """The phase that marks superseded and deleted records, considering only ordinals below `end`.
+    """The processing phase that marks superseded and deleted records among the first `end` records.
 
-    With `before_bump`, records written by earlier revision bumps are also marked, because the next bump supersedes
-    them.
+    If `before_bump` is set, records written by earlier revision bumps are also marked, because the next bump will
+    supersede them.
     """
 
     end: int
@@ -90,9 +95,10 @@ class MarkDropped:
 
 @dataclass(frozen=True, slots=True)
 class HashChunk:
-    """The phase that hashes the records below ordinal `end`, except for marked records below ordinal `compacted`.
+    """The processing phase that hashes the first `end` records to compute HashKV.
 
-    Deletions at main revision `at_compaction` are also omitted. A value of -1 disables this.
+    A record is excluded from the hash if it is among the first `compacted` records and was marked by `MarkDropped`.
+    Deletions at the main revision `at_compaction` are also excluded, unless `at_compaction` is -1.
     """
 
     end: int
@@ -140,7 +146,11 @@ class ChunkTable:
 
 
 def open_keyspace(pages: Pages, bucket: Bucket, *, defer_leaves: bool = True) -> Keyspace:
-    """Traverse the `key` bucket. With `defer_leaves`, reading its records may later raise UnevenTree."""
+    """Traverse the `key` bucket and return a `Keyspace` that reads its records.
+
+    If `defer_leaves` is set, leaf pages are not checked until their records are read, at which point UnevenTree may be
+    raised.
+    """
     if defer_leaves and bucket.root != 0:
         return Keyspace(pages, walk_above_leaves(pages, bucket.root, order=RevisionKeys, where=bucket.where))
     return Keyspace(pages, read_leaves(pages, bucket, order=RevisionKeys))
@@ -195,7 +205,7 @@ class TaskRunner:
         return words[::2].view(np.int64), words[1::2].view(np.int64)
 
     def count_by_prefix(self, checked: Sequence[TaskResult]) -> dict[bytes, UsageCounts]:
-        """Return the usage by key prefix. `MarkDropped` must have run over all records."""
+        """Return the storage usage of each key prefix. The `MarkDropped` phase must have processed all records."""
         return self.usage.summarize(
             (self._load_or_recompute(result.number, result.usage, self.usage.encode), self.dropped.between(*ordinals))
             for result, ordinals in zip(checked, pairwise(self.table.bases().tolist()), strict=True)
@@ -305,9 +315,10 @@ def _noop() -> None:
 
 
 class ParallelDatabaseReader:
-    """Distributes the tasks of each phase between this process and the workers.
+    """Reads the `key` bucket by distributing tasks between the current process and its workers.
 
-    `stop` is called before each local task, and its exceptions propagate.
+    The `stop` callback is called before each task that runs in the current process. It can cancel the operation by
+    raising an exception.
     """
 
     def __init__(
@@ -349,7 +360,11 @@ class ParallelDatabaseReader:
     def perform(
         self, phase: Phase, *, numbers: Sequence[int] | None = None, meanwhile: Callable[[], None] = _noop
     ) -> list[TaskResult]:
-        """Run the phase's tasks, or only `numbers`. `meanwhile` runs in this process while the workers start."""
+        """Run the tasks of a phase and return their results in order.
+
+        If `numbers` is given, only the tasks with those numbers are run. The `meanwhile` callback runs in the current
+        process while the workers begin their tasks.
+        """
         self._stop()  # Check for cancellation even if the workers take every task.
         numbers = range(self._worker.queue_length(phase)) if numbers is None else numbers
         if not self._pool.has_workers:
@@ -392,11 +407,11 @@ class ParallelDatabaseReader:
         return [result for result in results if result is not None]
 
     def count_by_prefix(self) -> dict[bytes, UsageCounts]:
-        """Return the usage by key prefix. `MarkDropped` must have run over all records."""
+        """Return the storage usage of each key prefix. The `MarkDropped` phase must have processed all records."""
         return self._worker.count_by_prefix(self._checked)
 
     def iter_live(self) -> Iterator[memoryview]:
-        """Yield the live records, newest first. `MarkDropped` must have run over all records."""
+        """Yield the live records, newest first. The `MarkDropped` phase must have processed all records."""
         end = self._table.record_count
         for chunk in self._until_stopped(reversed(range(self._keyspace.chunk_count))):
             for records in self._keyspace.records(chunk, Findings(), backwards=True):
@@ -490,7 +505,10 @@ def _serve(
 
 def _main(number: int, file: int, queue: int, marks: int, *spill_files: int) -> None:
     def open_runner(task: dict[str, Any]) -> TaskRunner:
-        """Create the task runner. Traversal findings are discarded, because the parent reports the same ones."""
+        """Open the database in a worker process and return a task runner for it.
+
+        Problems found while traversing the tree are discarded, because the parent process reports the same problems.
+        """
         source = OpenedSource("", memoryview(mmap.mmap(file, task["size"], prot=mmap.PROT_READ)), file)
         pages = Pages.create(
             Image(source.view, data_size=source.data_size),

@@ -1,11 +1,11 @@
-"""Read metadata and recent key history from a database without scanning the complete file.
+"""Read metadata and recent key history from a database without scanning the entire file.
 
-`peek` is designed for a stopped member on a remote node, where each `read_at(offset, count)` may be a network call. It
-reads only the metadata and the right edge of the tree, and does not validate other pages.
+`peek` is designed to inspect a stopped etcd member on a remote node, where each `read_at(offset, count)` may be a
+network call. It reads only the metadata and the rightmost pages of the B+tree, and does not validate other pages.
 
 Records are stored in revision order, so `FileVersions` finds recent changes in the last pages. After a compaction, each
 key has at most one record up to the compact revision. While a compaction is in progress, older records may remain. Run
-`examine` first, because the pages of a damaged file may form cycles.
+`examine` before using `FileVersions`, because the pages of a damaged file may form cycles.
 
 To save memory, visited keys are tracked by their Python hash. With a million keys, a collision occurs once in 40
 million runs.
@@ -47,14 +47,15 @@ _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' fo
 
 
 class EmptyDatabase(PeekFailed):
-    """Raised for a valid but empty database, which etcd leaves if it exits before creating all its buckets."""
+    """Raised if a database is valid but empty, which happens if etcd exits before it creates all its buckets."""
 
 
 def peek(read_at: ReadAt, *, is_in_use: bool = False) -> DatabasePeek:
     """Read the revision, Raft state and membership of a database. Raises PeekFailed if a page is damaged.
 
-    If etcd has the file open (`is_in_use`), the transaction ID must not change during the read. This guarantees a
-    consistent result, because bbolt never overwrites pages that are reachable from the newest meta page.
+    Set `is_in_use` if etcd has the file open. With that flag, PeekFailed is also raised if the transaction ID changes
+    during the read. An unchanged ID guarantees a consistent result, because bbolt never overwrites pages that are
+    reachable from the newest meta page.
     """
     pages, buckets = open_buckets(read_at)
     contents = _read_metadata(pages, buckets)
@@ -82,7 +83,10 @@ def peek_records(read_at: ReadAt) -> tuple[DatabasePeek, bool]:
 
 
 def _read_metadata(pages: PageReader, buckets: Mapping[bytes, bytes]) -> DatabaseMetadata:
-    """Read the metadata, ignoring unparsable records, which may result from a concurrent write or a newer etcd."""
+    """Read etcd's metadata buckets, ignoring any records that cannot be parsed.
+
+    Such records may be caused by a concurrent write or by a newer version of etcd.
+    """
     contents = DatabaseMetadata(Findings())
     for name in (b"meta", b"members", b"members_removed", b"cluster"):
         if name not in buckets:
@@ -131,11 +135,12 @@ def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
 
 
 def find_padded_end(read_at: ReadAt, size_bytes: int) -> int | None:
-    """Return the length of a snapshot without trailing padding, or None if no padding is recognized.
+    """Return the length of a snapshot without its trailing padding, or None if no padding is recognized.
 
-    Padding is filler added by a tape, an editor or erased flash memory, or any data after a valid trailer. A snapshot
-    consists of the pages up to the high-water mark and a 32-byte trailer. A database from a data directory has no
-    trailer, and often has zero-filled pages after the high-water mark.
+    A snapshot consists of the database pages up to the high-water mark, followed by a 32-byte checksum. Any data after
+    a valid checksum counts as padding, as do the filler bytes that come from tapes, editors or erased flash memory. A
+    database copied from a data directory differs from a snapshot: it has no checksum, and often has zero-filled pages
+    after the high-water mark.
     """
     head = read_at(0, HEAD_BYTES)
     meta = read_meta(memoryview(head), data_size=len(head), findings=Findings())

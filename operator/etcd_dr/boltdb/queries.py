@@ -23,7 +23,10 @@ from etcd_dr.domain.database import parse_record_key
 
 _READ_BATCH_BYTES = 1 << 20
 _HEAD_BYTES = 64
-"""The number of leading key bytes to search. It covers the longest prefix, the resource and some object names."""
+"""The number of bytes to search at the start of each key.
+
+This is enough to include the longest key prefix, the Kubernetes resource name and, in some cases, the object name.
+"""
 
 
 def iter_bucket_records(source: OpenedSource, name: bytes) -> Iterator[tuple[bytes, bytes, int]]:
@@ -55,8 +58,8 @@ def find_records(
 ) -> Iterator[tuple[bytes, memoryview]]:
     """Yield (key, record) for each live key that contains one of `words` near its start.
 
-    There may be millions of matches, so their locations are spilled to disk until the latest record of each key is
-    known.
+    Because there may be millions of matches, their locations are kept in a temporary file until the latest record of
+    each key has been identified.
     """
     with open_spill_files(source, directory=scratch) as spill:
         try:
@@ -79,7 +82,7 @@ def find_records(
 
 
 class _KeyMatches:
-    """The records whose keys contain a search word, stored as rows of (tagged key hash, offset, size)."""
+    """The records whose keys contain a search term. Each record is stored as its key hash, offset and size."""
 
     def __init__(
         self,
@@ -151,9 +154,10 @@ def _find_matching_rows(heads: bytes, words: Sequence[bytes]) -> list[int]:
 def iter_record_hashes(
     path: Path, *, after: int, up_to: int, stop: Callable[[], object] | None = None
 ) -> Iterator[tuple[Words, Words, Ints]]:
-    """Yield batches of (main revision, marked sub revision, value hash) for comparison with the change log.
+    """Yield the revisions and value hashes of records, so that they can be compared with the change log.
 
-    Only revisions in the range (`after`, `up_to`] are read.
+    Each batch consists of three arrays: the main revisions, the sub revisions with their deletion markers, and the
+    value hashes. Only revisions greater than `after` and no greater than `up_to` are read.
     """
     with open_source(path) as source:
         for defer_leaves in (True, False):

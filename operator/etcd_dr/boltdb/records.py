@@ -1,13 +1,13 @@
-"""Prepare records for appending to a database: stage them, find the leases in use, and plan a compaction.
+"""Prepare records to be appended to a database: stage them, find the leases in use, and plan a compaction.
 
-A cluster that compacts every five minutes never stores an hour of changes, and they might exceed its quota. Records
-that a compaction would drop can therefore be omitted. The database then records a scheduled compaction, which etcd
-completes at startup (mvcc/kvstore.go, restore).
+Appending every change could exceed etcd's storage quota. For example, a cluster that compacts every five minutes never
+has to store a full hour of changes. To save space, the records that a compaction would drop can be omitted. In that
+case, a compaction is scheduled in the database, and etcd completes it at startup (mvcc/kvstore.go, restore).
 
-At startup, etcd counts the versions of a key from the first record that it finds (restoreIntoIndex). The omitted
-records must therefore be a prefix of the key's history, including its records in the existing database. For frequently
-updated keys, these records are in the last leaves, which are rewritten. If a key's first record is not found there, all
-its records are kept.
+At startup, etcd counts the versions of a key from the first record that it finds (restoreIntoIndex). A record can
+therefore be omitted only if all older records of the same key are also removed, including those in the existing
+database. For frequently updated keys, the existing records are in the last leaf pages, which are rewritten. If the
+oldest record of a key is not found in those pages, all records of that key are kept.
 """
 
 from __future__ import annotations
@@ -48,12 +48,18 @@ _NO_LEASE = np.uint64(0)
 _LEASE_SCAN_ROWS = 1 << 16
 _MAX_REWRITE_BYTES = 64 << 20
 _MIN_MATCH_FRACTION = 0.05
-"""The backward search stops at a chunk that contains at most this fraction of the keys that are still missing."""
+"""The threshold for ending the backward search for existing records of updated keys.
+
+The search stops when a chunk contains no more than this fraction of the keys that have not been found yet.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class RecordRows:
-    """A columnar set of records: the byte range of each value in `image`, and its revision (see `RevisionKeys`)."""
+    """A set of records, stored as one array per field.
+
+    The arrays hold each record's revision (see `RevisionKeys`) and the byte range of its value in `image`.
+    """
 
     image: Image
     value: Ints
@@ -100,17 +106,17 @@ class RecordRows:
 
 
 def concatenate_rows(parts: Sequence[RecordRows]) -> RecordRows:
-    """Concatenate one or more sets of rows that refer to the same image."""
+    """Concatenate one or more `RecordRows`, which must all refer to the same `Image` buffer."""
     return RecordRows(
         parts[0].image, *(np.concatenate([getattr(part, column) for part in parts]) for column in _COLUMNS)
     )
 
 
 class OldRecords:
-    """Reads the existing records of a database, which must not be modified concurrently.
+    """Reads the existing records of a database. The database must not be modified while it is being read.
 
-    `hasher` must be the hasher of the new records. Methods raise SnapshotDamaged if they find damage, and exceptions
-    from `stop` propagate.
+    `hasher` must be the same key hasher that is used for the records to be appended. The methods raise SnapshotDamaged
+    if they find damage, and pass on any exception that `stop` raises.
     """
 
     def __init__(self, source: OpenedSource, hasher: KeyHasher, *, stop: Callable[[], object] = lambda: None) -> None:
@@ -143,7 +149,7 @@ class OldRecords:
             yield from self._read_chunk(chunk, pick)
 
     def iter_chunks_reversed(self) -> Iterator[tuple[RecordRows, bytes]]:
-        """Yield the records of each chunk with the separator key of its first leaf, starting with the last chunk."""
+        """Yield (records, separator key of the first leaf) for each chunk, from the last chunk to the first."""
         for chunk in range(self._keyspace.chunk_count - 1, -1, -1):
             parts = list(self._read_chunk(chunk, None))
             first = self._keyspace.first_leaf(chunk)
@@ -166,10 +172,10 @@ class OldRecords:
 
 
 class NewRecords:
-    """Stages new records in revision order while their base snapshot is downloaded.
+    """Collects new records in revision order while the snapshot that they will be appended to is downloaded.
 
-    Payloads and columns are stored in unnamed files, so a million changes need little memory. Call `add` for all
-    changes, then `seal` to make `rows` available. Exiting the context closes the files.
+    The records are stored in unnamed temporary files, so even a million changes need little memory. Call `add` for all
+    changes, then call `seal` to make `rows` available. The files are closed when the `with` block exits.
     """
 
     def __init__(self, directory: Path, *, with_digest: bool = False) -> None:
@@ -256,11 +262,13 @@ def _write(descriptor: int, remaining: memoryview) -> None:
 def leases_in_use(old: OldRecords, new: RecordRows, *, known: Collection[int]) -> set[int]:
     """Return the IDs of the leases that may be attached to live keys after the new records are appended.
 
-    The lease is the last field of mvccpb.KeyValue (field 6), so only the tail of each record is scanned. A value can
-    end with the same bytes by chance, so a lease that is not in `known` is confirmed by parsing its record.
+    Only the end of each record is scanned, because the lease ID is the last field of mvccpb.KeyValue (field 6). A value
+    can happen to end with bytes that look like that field, so an ID that is not in `known` is confirmed by parsing the
+    entire record.
 
-    Revoking a lease deletes its keys, so a lease without keys was revoked or never used. A lease whose keys were
-    rewritten without it may still be included, and expires normally.
+    Leases without keys are excluded. Such a lease was either never used or has been revoked, because revoking a lease
+    deletes its keys. The result may include a lease that has since been detached from its keys, but that lease simply
+    expires as usual.
     """
     parts: list[RecordRows] = []
     if old.bucket(b"lease"):  # If there are no leases, no existing live key has one.
@@ -316,8 +324,8 @@ def _trailing_lease_ids(image: Image, end: Ints) -> Words:
 class CompactionPlan:
     """The records to keep when a database is extended and compacted up to `compact_revision`.
 
-    The existing leaves are rewritten starting at the key `cut`. `old` holds their remaining records, and is valid while
-    the database is open. `new` holds the indexes of the new records to keep.
+    The existing leaf pages are rewritten from the key `cut` onward. `old` holds the records to keep from those pages,
+    and is valid only while the database is open. `new` holds the indexes of the new records to keep.
     """
 
     compact_revision: int
@@ -327,9 +335,10 @@ class CompactionPlan:
 
 
 def plan_compaction(old: OldRecords, new: RecordRows, *, up_to: int, finished: int) -> CompactionPlan | None:
-    """Plan which records to omit for a compaction at `up_to`, or return None if none can be omitted.
+    """Return a plan that omits the records that a compaction at revision `up_to` would drop.
 
-    `finished` is the database's last completed compact revision. Each key has at most one record up to that revision.
+    Return None if no records can be omitted. `finished` is the revision of the database's last completed compaction.
+    Each key has at most one record up to that revision.
     """
     compacted = int(np.searchsorted(new.main, np.uint64(max(up_to, 0)), side="right"))
     changed = np.sort(new.key[:compacted])
@@ -347,9 +356,10 @@ def plan_compaction(old: OldRecords, new: RecordRows, *, up_to: int, finished: i
 
 
 def _select_tail(old: OldRecords, target_keys: Words, finished: int) -> tuple[RecordRows, bytes] | None:
-    """Return the trailing records to rewrite, including all after `finished`, and their separator key.
+    """Select the last leaf pages to rewrite, and return their records and the first page's separator key.
 
-    Return None if there are no records, or if those after `finished` exceed the size limit.
+    The selection includes every record after revision `finished`. Return None if the database has no records, or if the
+    records after `finished` exceed `_MAX_REWRITE_BYTES`.
     """
     parts: list[RecordRows] = []
     size = 0
@@ -372,7 +382,10 @@ def _select_tail(old: OldRecords, target_keys: Words, finished: int) -> tuple[Re
 
 
 def _droppable_mask(last: RecordRows, new: RecordRows, finished: int) -> Flags:
-    """Return a mask of the records that can be omitted, covering the old records followed by the new records."""
+    """Return a mask of the records that can be omitted from the compacted database.
+
+    The mask has one entry for each record in `last`, followed by one entry for each record in `new`.
+    """
     keys = np.concatenate([last.key, new.key])
     order = np.argsort(keys, kind="stable")  # A stable sort keeps each key's records in revision order.
     grouped = keys[order]
@@ -389,7 +402,7 @@ def _droppable_mask(last: RecordRows, new: RecordRows, finished: int) -> Flags:
 
 
 def _are_oldest_records(rows: Ints, last: RecordRows, new: RecordRows, finished: int) -> Flags:
-    """Return a mask of the selected records whose key cannot have an earlier record in the database."""
+    """Return a mask that shows which records in `rows` are known to be the oldest stored record of their key."""
     is_old = rows < len(last)
     is_oldest = np.zeros(len(rows), dtype=np.bool_)
     is_oldest[is_old] = last.main[rows[is_old]] <= finished

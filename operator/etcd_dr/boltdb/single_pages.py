@@ -1,12 +1,13 @@
 """Read individual bbolt meta, branch and leaf pages. The `tree` module reads pages in bulk.
 
-The valid meta page with the higher transaction ID is used (bbolt db.go, meta). Damage to the other meta page is only a
-warning, because bbolt still opens the file.
+A database has two meta pages, and the valid one with the higher transaction ID is used (bbolt db.go, meta). If the
+other meta page is damaged, only a warning is reported, because bbolt can still open the file.
 
-The file is untrusted: page IDs are bounded by the high-water mark, and tree depth by `MAX_DEPTH`. An invalid branch or
-leaf raises PeekFailed.
+Because the file is untrusted, page IDs are checked against the high-water mark, and the tree depth is limited to
+`MAX_DEPTH`. PeekFailed is raised if a branch or leaf page is invalid.
 
-This module must not import numpy, because `find_padded_end` runs before workers are forked.
+This module must not import numpy, because `find_padded_end` uses it before worker processes are forked, and numpy's
+threads would prevent forking.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
 """Open a database file and verify the SHA-256 checksum (trailer) that etcd appends to snapshots.
 
-The size is read once, when the file is opened, and all bounds derive from it. The file must not shrink while it is
-open, because accessing a removed page kills the process with SIGBUS. Operations in progress survive this as they
-survive SIGKILL, and the operator is restarted.
+The file size is read once, when the file is opened, and is used for all bounds checks. The file must not shrink while
+it is open, because accessing a removed page kills the process with SIGBUS. If that happens, the operator is restarted,
+and interrupted operations recover in the same way as after SIGKILL.
 
-A database copied from a data directory has no trailer. The checksum covers all preceding bytes, including free pages,
-so it detects transfer errors but does not validate the contents.
+The checksum covers all preceding bytes, including free pages. It detects transfer errors, but does not show that the
+database is valid. A database copied from a data directory has no checksum.
 
-This module must not import numpy, which is loaded after the workers have started.
+This module must not import numpy, because numpy must not be loaded until the worker processes have started.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ from etcd_dr.hints import ShellCommand, hint
 
 TRAILER_BYTES = 32  # Duplicated from domain/snapshots/stream.py, which is slow to import.
 TRAILER_MODULUS = 512
-"""etcdutl assumes a trailer if the file size is 32 modulo 512 (snapshot/v3_snapshot.go, hasChecksum)."""
+"""The modulus used to detect whether a file ends with a checksum.
+
+etcdutl assumes that a checksum is present if the file size modulo 512 is 32 (snapshot/v3_snapshot.go, hasChecksum).
+"""
 _HASH_BLOCK_BYTES = 16 << 20
 _POLL_INTERVAL_SECONDS = 0.1
 
@@ -146,7 +149,10 @@ def _read_trailer(source: OpenedSource) -> Trailer:
 
 
 def _verify_trailer(source: OpenedSource, *, stop: Callable[[], object]) -> Trailer:
-    """Hash the file in large blocks, so that this thread rarely competes for the GIL."""
+    """Verify the file's trailing SHA-256 checksum and return the result.
+
+    The file is hashed in large blocks, so that this thread rarely competes with other threads for the GIL.
+    """
     stored = _read_trailer(source)
     if not stored.present:
         return stored
@@ -159,7 +165,10 @@ def _verify_trailer(source: OpenedSource, *, stop: Callable[[], object]) -> Trai
 
 
 class TrailerCheck:
-    """Verifies the trailer in a background thread. The thread is canceled if the `with` block raises an exception."""
+    """Verifies a snapshot's trailing checksum in a background thread.
+
+    The verification is canceled if the `with` block raises an exception.
+    """
 
     def __init__(self, source: OpenedSource, *, enabled: bool) -> None:
         self._source = source
@@ -181,7 +190,10 @@ class TrailerCheck:
             self._thread.join()
 
     def result(self, stop: Callable[[], object] | None = None) -> Trailer:
-        """Wait for the verification and return its result. Exceptions from the thread or from `stop` propagate."""
+        """Wait for the checksum verification to finish, and return its result.
+
+        Any exception raised by the background thread or by `stop` is passed on to the caller.
+        """
         if self._thread is None:
             return _read_trailer(self._source)
         try:

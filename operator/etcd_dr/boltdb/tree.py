@@ -1,22 +1,27 @@
 """Walk a bucket's B+tree level by level, validating pages in batches with numpy.
 
-Elements:
+Page elements:
 
-- bbolt stores keys and values after the element table, in order and without gaps (node.go, write; common/inode.go).
-  This layout is verified with two comparisons per element.
-- A page with another layout is checked individually. If its elements are in bounds and do not overlap, it is read with
-  a warning. Otherwise its elements are skipped.
-- Returned elements never extend outside their page or overlap, so reading all of them costs at most one pass.
+- bbolt stores keys and values after a page's element table, in order and without gaps (node.go, write;
+  common/inode.go). This layout is verified with two comparisons per element.
+- A page with a different layout is checked individually. If its elements are out of bounds or overlap, they are
+  skipped. If they are valid, they are read and a warning is reported.
+- The returned elements never overlap or extend outside their page, so reading all of them takes at most one pass over
+  the file.
 
 Traversal:
 
-- Each page is visited once per file. `Pages.claimed` detects cycles and pages with two parents.
-- A page with an invalid ID, type, extent or element table is reported and skipped.
-- Every key in a subtree is at least its separator and less than the next separator (bbolt tx_check.go,
-  recursivelyCheckPageKeyOrder). Branches are checked here, and leaves are checked when their records are read.
-- Uneven depth is allowed. More than 64 levels count as damage, since real trees have fewer than ten.
-- Most pages are leaves, so `walk_above_leaves` defers their headers until the records are read in parallel. This
-  assumes a balanced tree, which bbolt always writes. If UnevenTree is raised later, the caller must use `walk`.
+- Each page in the file is visited at most once. Visited pages are marked in `Pages.claimed` to detect cycles and pages
+  with two parents.
+- A page with an invalid ID, type, size or element table is reported and skipped.
+- Every key in a subtree must be greater than or equal to the subtree's separator key, and less than the next separator
+  key (bbolt tx_check.go, recursivelyCheckPageKeyOrder). This module checks the key order in branches. The order in
+  leaves is checked when their records are read.
+- Leaves may be at different depths. A tree with more than 64 levels is reported as damaged, because real trees have
+  fewer than ten.
+- Because most pages are leaves, `walk_above_leaves` postpones reading leaf headers until the records are read in
+  parallel. This requires a balanced tree, which bbolt always writes. If reading the records raises UnevenTree, the
+  caller must start again with `walk`.
 """
 
 from __future__ import annotations
@@ -41,20 +46,23 @@ ELEMENT_BYTES = 16
 _LEAF_ELEMENTS = np.dtype([("flags", "<u4"), ("pos", "<u4"), ("key_size", "<u4"), ("value_size", "<u4")])
 _NO_FLAGS = np.zeros(1, dtype=np.uint64)
 BRANCH_ELEMENTS = np.dtype([("pos", "<u4"), ("key_size", "<u4"), ("child", "<u8")])
-"""`pos` is the offset of the key relative to the element."""
+"""The layout of an element in a branch page. `pos` is the offset of the key relative to the element."""
 MAX_DEPTH = 64
 PAGE_HEADERS = np.dtype([("id", "<u8"), ("flags", "<u2"), ("count", "<u2"), ("overflow", "<u4")])
 _BRANCH_BATCH_SIZE = 512
 _SAMPLED_LEAVES = 64
 _MAX_CACHED_LEAVES = 400_000
-"""The leaf list is cached up to this length (10 MB), which saves about 10% of the run time."""
+"""The maximum number of leaves for which the list of leaves is cached.
+
+The cache uses up to 10 MB and reduces the run time by about 10%.
+"""
 K = TypeVar("K", RevisionKeys, ByteKeys)
-"""`RevisionKeys` for the `key` bucket, and `ByteKeys` for all other buckets."""
+"""The type of a key array: `RevisionKeys` for the `key` bucket, and `ByteKeys` for all other buckets."""
 
 
 @dataclass(frozen=True, slots=True)
 class PageSpans:
-    """The locations and element counts of pages whose element tables are known to fit."""
+    """The locations and element counts of a batch of pages. Each element table is known to fit in its page."""
 
     page: Ints
     offset: Ints
@@ -199,20 +207,20 @@ class Pages:
     """Whether each page below `limit` has been visited."""
     findings: Findings
     window: Window | None = None
-    """Manages the memory mapping. If None, all pages are read in place and stay mapped."""
+    """The `Window` that manages the memory mapping, or None if pages are read in place and stay mapped."""
 
     @classmethod
     def create(
         cls, image: Image, *, page_size: int, high_water: int, findings: Findings, window: Window | None = None
     ) -> Pages:
-        """Create the initial state, in which only the two meta pages are claimed."""
+        """Create the initial traversal state, in which only the two meta pages are marked as visited."""
         limit = min(high_water, image.data_size // page_size)
         claimed = np.zeros(limit, dtype=np.bool_)
         claimed[:2] = True
         return cls(image, page_size, high_water, limit, claimed, findings, window)
 
     def with_findings(self, findings: Findings) -> Pages:
-        """Return a copy that reports to `findings` but shares the `claimed` array."""
+        """Return a copy of this object that reports problems to `findings` but shares the same `claimed` array."""
         return replace(self, findings=findings)
 
     def load(self, spans: PageSpans) -> tuple[Image, PageSpans]:
@@ -244,7 +252,7 @@ class Leaves(Generic[K]):
     lower: K
     """The separator of each leaf, which is an inclusive lower bound for its keys."""
     fence: K
-    """The exclusive upper bounds, offset by one: all keys of leaf `i` are less than `fence[i + 1]`."""
+    """The exclusive upper bounds of the keys in each leaf. The bound for leaf `i` is `fence[i + 1]`."""
     spans: PageSpans | None
     """The decoded page headers, or None if they have not been read yet (see `read_leaf_spans`)."""
 
@@ -261,7 +269,7 @@ class Leaves(Generic[K]):
         return Leaves(self.page[selection], self.lower.take(selection), self.fence.take(selection), spans)
 
     def count_up_to(self: Leaves[RevisionKeys], main: int) -> int:
-        """Count the leaves whose separator has a main revision of at most `main`."""
+        """Return the number of leaves whose separator key has a main revision less than or equal to `main`."""
         return int(np.searchsorted(self.lower.main, np.uint64(main), side="right"))
 
 
@@ -286,10 +294,10 @@ class _Level(Generic[K]):
 
 
 class LazyLeaves:
-    """The leaves of the `key` bucket, claimed but not yet read.
+    """The leaf pages of the `key` bucket, which have been marked as visited but not yet read.
 
-    To bound memory use for large files, only the lowest level of branches is stored. The branches are read again when a
-    range of leaves is requested.
+    To limit memory usage for large files, only the lowest level of branch pages is stored. When a range of leaves is
+    requested, their parent branches are read again.
     """
 
     def __init__(self, pages: Pages, level: _Level[RevisionKeys], *, where: str) -> None:
@@ -297,7 +305,7 @@ class LazyLeaves:
         self._level = level
         self._where = where
         self._skipped_children: dict[int, Ints] = {}
-        """The indexes of the children that could not be claimed, by branch index."""
+        """Maps each branch index to the indexes of the child pages that were skipped during the traversal."""
         self._cached_leaves: Leaves[RevisionKeys] | None = None
         counts = np.zeros(len(level.page), dtype=np.int64)
         samples = []
@@ -333,7 +341,10 @@ class LazyLeaves:
         return int(self._first_leaf[-1])
 
     def part(self, start: int, end: int) -> Leaves[RevisionKeys]:
-        """Return a nonempty range of leaves. Damage to their branches is not reported again."""
+        """Return the leaves from index `start` up to `end`. The range must not be empty.
+
+        Damage in their parent branches is ignored, because it has already been reported.
+        """
         if self._cached_leaves is not None:
             return self._cached_leaves.part(start, end)
         first = int(np.searchsorted(self._first_leaf, start, side="right")) - 1
@@ -355,22 +366,29 @@ class LazyLeaves:
         return int(start + (self.part(start, end).count_up_to(main) if start < end else 0))
 
     def _branches(self, start: int, end: int) -> _Level[RevisionKeys]:
-        """Return a range of branches, plus the following branch, which only supplies the upper bound."""
+        """Return the branch pages from index `start` up to `end`, plus the next branch.
+
+        The extra branch is included only to provide an upper bound for the keys in the range.
+        """
         level = self._level.select(slice(start, end + 1))
         return replace(level, branch=np.arange(len(level.page)) < end - start)
 
 
 def walk(pages: Pages, root: int, *, order: type[K], where: str) -> Leaves[K]:
-    """Validate and claim all pages under `root`, and return the leaves. `where` identifies the bucket in findings."""
+    """Validate all pages under `root`, mark them as visited, and return the leaf pages.
+
+    `where` is the label that identifies the bucket when a problem is reported.
+    """
     return _descend_to_leaves(pages, _visit_root(pages, root, order=order, where=where), MAX_DEPTH, where=where)
 
 
 def walk_above_leaves(
     pages: Pages, root: int, *, order: type[RevisionKeys], where: str
 ) -> Leaves[RevisionKeys] | LazyLeaves:
-    """Validate the branches under `root`, and claim the leaves without reading them.
+    """Validate the branch pages under `root`, and return the leaf pages without reading them.
 
-    Falls back to a full traversal if the root is a leaf, or if a level mixes leaves and branches.
+    The leaves are still marked as visited. If the root is a leaf, or if a level contains both leaves and branches, the
+    entire tree is traversed instead.
     """
     level = _visit_root(pages, root, order=order, where=where)
     levels_left = MAX_DEPTH
@@ -409,9 +427,9 @@ def _descend_to_leaves(pages: Pages, level: _Level[K], levels_left: int, *, wher
 
 
 def read_leaf_spans(pages: Pages, page: Ints, *, where: str) -> tuple[PageSpans, Ints]:
-    """Read the headers of claimed leaves, and return the valid leaves and their indexes in `page`.
+    """Read the headers of leaf pages, and return the locations of the valid leaves and their indexes in `page`.
 
-    Raises UnevenTree if one of the pages is a valid branch.
+    The pages must already be marked as visited. Raises UnevenTree if one of the pages is a valid branch page.
     """
     header, is_valid = _check_headers(pages, page, where=where, is_root=False)
     if (header["flags"][is_valid] == BRANCH_FLAG).any():
@@ -424,9 +442,10 @@ def read_leaf_spans(pages: Pages, page: Ints, *, where: str) -> tuple[PageSpans,
 
 
 def _is_above_leaves(pages: Pages, level: _Level[K]) -> bool:
-    """Return whether the next level appears to consist of leaves.
+    """Return whether the tree level below `level` appears to consist of leaf pages.
 
-    Both the first and the last branch are probed, because a child may be damaged.
+    This function checks one child of the first branch and one child of the last branch, in case either child is
+    damaged.
     """
     ends = level.select(slice(None, None, max(1, len(level.page) - 1)))
     parent, child, _ = _read_children(pages.with_findings(Findings()), ends, order=type(level.lower), where="")
@@ -442,7 +461,10 @@ def _first_child_mask(parent: Ints) -> Flags:
 
 
 def _expand_branches(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> tuple[Words, K, K, Ints]:
-    """Check the separators of a level, and return the page ID, separator, fence and parent index of each child."""
+    """Check the separator keys of the branch pages on one tree level, and return their children.
+
+    The result consists of four arrays: the children's page IDs, separator keys, upper key bounds and parent indexes.
+    """
     parent, child, lower = _read_children(pages, level, order=order, where=where)
     is_first = _first_child_mask(parent)
     _check_separators(pages, level, parent, lower, is_first, where=where)
@@ -509,7 +531,7 @@ def _check_separators(pages: Pages, level: _Level[K], parent: Ints, lower: K, is
 
 
 def _visit_pages(pages: Pages, ids: Words, *, lower: K, fence: K, where: str, is_root: bool) -> tuple[_Level[K], Ints]:
-    """Validate and claim pages. Return the valid pages and their indexes in `ids`."""
+    """Validate pages and mark them as visited. Return the valid pages and their indexes in `ids`."""
     valid = np.flatnonzero((ids >= 2) & (ids < pages.limit))
     _report_out_of_bounds(pages, ids, where=where)
     page = ids[valid].astype(np.int64)

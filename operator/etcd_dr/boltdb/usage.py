@@ -1,10 +1,11 @@
-"""Count records and bytes by key prefix while the `key` bucket is checked.
+"""Count records and bytes by key prefix while the `key` bucket is being checked.
 
-A sample weighted by size selects the large prefixes in advance. The sample determines only which prefixes are reported,
-and the counts are exact. Each record is attributed to its longest matching prefix.
+The largest prefixes are selected in advance from a sample of records that is weighted by size. Every record is then
+counted under its longest matching prefix. The counts are exact, because the sample determines only which prefixes are
+reported.
 
-This costs one binary search and one 64-bit word per record, regardless of the number of namespaces. The caller stores
-the words until it knows which records are old revisions.
+Each record requires one binary search and is encoded as one 64-bit integer, regardless of the number of namespaces. The
+caller stores these integers until it knows which records are old revisions.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from etcd_dr.domain.usage import UsageCounts, longest_matching_prefix, select_pr
 _SAMPLED_LEAVES = 2048
 _SAMPLED_KEYS = 4096
 _MAX_PREFIX_BYTES = 192
-"""Long enough for a cluster prefix, an API group, a resource and a namespace."""
+"""The maximum length of a key prefix. It allows for a cluster prefix, API group, resource and namespace."""
 _PREFIX_BITS = 16
 _GOLDEN_RATIO = 0.6180339887498949
 
@@ -57,9 +58,10 @@ class PrefixCounter:
         return words
 
     def summarize(self, chunks: Iterable[tuple[Words, Flags]]) -> dict[bytes, UsageCounts]:
-        """Return the totals of each prefix that has records.
+        """Return the record and byte counts for each key prefix that has records.
 
-        Each chunk pairs the output of `encode` with a mask of the records that are old revisions.
+        Each item in `chunks` contains the output of `encode` and a mask that shows which of those records are old
+        revisions.
         """
         sums = np.zeros((2, 2 * len(self._prefixes)), dtype=np.int64)
         for words, is_old in chunks:
@@ -72,7 +74,10 @@ class PrefixCounter:
 
 
 def _sample_folders(keyspace: Keyspace) -> Counter[bytes]:
-    """Estimate the bytes per folder (a key up to its last slash) from a sample of records."""
+    """Estimate the number of bytes in each folder from a sample of records.
+
+    A folder is the part of a key up to its last slash.
+    """
     folders: Counter[bytes] = Counter()
     with suppress(UnevenTree):  # The main check hits the same exception and restarts.
         spans, leaf_weights = _sample_leaves(keyspace)

@@ -1,13 +1,15 @@
-"""Choose between the memory mapping and `pread` for each batch of pages.
+"""Choose whether to read each batch of pages through the memory mapping or to copy it with `pread`.
 
-Touching a mapped page also maps its neighbors: 64 kB, or 2 MB if the kernel caches the file in large folios. Mappings
-are therefore tracked in regions of 2 MB.
+When a mapped page is accessed, the kernel also maps the surrounding 64 kB, or 2 MB if it caches the file in large
+folios. This module therefore tracks mapped memory in regions of 2 MB.
 
-- A batch that spans few regions is read in place. Earlier regions are released first, but they remain readable.
-- A scattered batch is copied. Branch pages are scattered in every database, but there are few of them.
-- After years of writes, the leaves are scattered too, and copying them costs two system calls per page. Such a file is
-  mapped completely, but only while it is in the page cache. Otherwise, page faults would read far more from disk than
-  is needed, and an I/O error would raise SIGBUS instead of FileUnreadable.
+- If a batch spans only a few regions, it is read through the mapping. Previously used regions are first released from
+  memory, although they remain readable.
+- If a batch is scattered across the file, it is copied. Branch pages are scattered in every database, but there are few
+  of them.
+- After years of writes, leaf pages are scattered too, and copying them costs two system calls per page. In that case,
+  the entire file is mapped, as long as it is in the page cache. An uncached file is not mapped entirely, because page
+  faults would read far more from disk than is needed, and an I/O error would cause SIGBUS instead of FileUnreadable.
 """
 
 from __future__ import annotations
@@ -24,15 +26,31 @@ from etcd_dr.boltdb.source import OpenedSource
 REGION_BYTES = 2 << 20
 MAX_REGIONS = 10
 _MAX_COPIED_FRACTION = 1 / 32
-"""The fraction of a file that is copied before its leaves count as scattered. Branch pages make up about 1%."""
+"""The fraction of a file that may be copied before its leaf pages are assumed to be scattered.
+
+This limit allows for copying the branch pages, which make up about 1% of a file.
+"""
 _MAX_COPY_BYTES = 24 << 20
-"""Larger batches are read in place, because the kernel can reclaim mapped pages but not a copy."""
+"""The maximum size of a batch of pages that is copied into memory.
+
+Larger batches are read through the memory mapping, because the kernel can reclaim mapped pages but cannot reclaim a
+copy.
+"""
 _PADDING = bytes(2048)
-"""Padding after a copy, which keeps fixed-width reads that extend past the last record on the fast path."""
+"""Zero bytes that are appended to each copied batch of pages.
+
+They allow a fixed-width read to extend past the last record without falling back to slower code.
+"""
 _MAX_MAJOR_FAULTS = 32
-"""A few major faults occur even for a cached file when two processes map it at the same time."""
+"""The number of major page faults to tolerate before concluding that a file is not in the page cache.
+
+Even a cached file causes a few major faults if two processes map it at the same time.
+"""
 _MADV_POPULATE_READ = 22
-"""Maps pages in advance, and returns an error instead of raising SIGBUS (madvise(2), Linux 5.14 and later)."""
+"""The madvise(2) option that maps pages in advance, available since Linux 5.14.
+
+If a page cannot be read, the call returns an error instead of causing SIGBUS.
+"""
 
 
 class Window:
@@ -44,13 +62,16 @@ class Window:
         self._copied_bytes = 0
         self._may_map_all = True
         self._fault_limit: int | None = None
-        """The major fault count above which the file counts as uncached, or None if it is not completely mapped."""
+        """The number of major page faults above which the file is assumed not to be in the page cache.
+
+        The value is None unless the entire file is mapped.
+        """
 
     def move_to(self, offset: NDArray[np.int64], size: NDArray[np.int64]) -> bytes | None:
         """Prepare byte ranges of the file for reading.
 
-        Return a concatenated copy of the ranges, or None if the caller should read them in place. Raises
-        FileUnreadable if they cannot be copied.
+        Return a concatenated copy of the ranges, or None if the caller should read them directly from the memory
+        mapping. Raises FileUnreadable if copying fails.
         """
         fd = self._source.fd
         if fd is None or len(self._mapped) <= MAX_REGIONS:
@@ -84,7 +105,11 @@ class Window:
             self._copied_bytes = 0
 
     def _ensure_fully_mapped(self, fd: int) -> bool:
-        """Map the complete file. Return False if it is not cached, has shrunk or cannot be mapped in advance."""
+        """Map the entire file into memory, and return whether that succeeded.
+
+        Return False if the file is not in the page cache, if it has shrunk, or if the kernel cannot map its pages in
+        advance.
+        """
         mapping = self._source.view.obj
         if not isinstance(mapping, mmap.mmap):
             return False

@@ -1,16 +1,17 @@
 """Manage the worker processes that help to read a large database, and the files that they share.
 
-- The task queue is a file with a shared offset, so the kernel gives each task to one process.
-- If a worker dies, the parent repeats its tasks. The exception is SIGBUS, which means that the file is unreadable.
-- Forking is cheapest, because the child inherits the loaded modules and the traversed tree. However, locks held by
-  other threads stay locked in the child, notably in gRPC (grpc/doc/fork_support.md). Forking therefore requires a
-  single thread, including native threads, and that gRPC is not loaded.
-- Otherwise, a new interpreter is spawned immediately, so that both processes load numpy concurrently. It imports this
-  package from the same location as the parent. `-P` keeps it from importing from the current directory, which another
-  user may control.
-- A worker exits on SIGKILL or at the end of its input, and is always reaped.
-- Per-record data for large databases is spilled to unnamed files, which need no cleanup. If they cannot be created, a
-  limited amount of memory is used instead.
+- The task queue is a file whose read offset is shared by all processes, so each task is read by exactly one process.
+- If a worker dies, the parent runs that worker's tasks itself. However, if the worker was killed by SIGBUS, the
+  database file is reported as unreadable.
+- Forking is the fastest way to start a worker, because the child inherits the loaded modules and the traversed tree.
+  However, locks held by other threads stay locked in the child, notably in gRPC (grpc/doc/fork_support.md). Workers are
+  therefore forked only if gRPC is not loaded and the process has no other Python or native threads.
+- If forking is not possible, a new interpreter is spawned immediately, so that both processes load numpy concurrently.
+  The new interpreter imports this package from the same location as the parent. The `-P` option prevents imports from
+  the current directory, which another user may control.
+- A worker runs until it receives SIGKILL or reaches the end of its input. The parent always reaps its workers.
+- For large databases, per-record data is written to unnamed temporary files, which need no cleanup. If these files
+  cannot be created, a limited amount of memory is used instead.
 
 This module must not import numpy.
 """
@@ -39,9 +40,12 @@ LARGE_FILE_BYTES = 48 << 20
 _MIN_SPAWN_BYTES = 512 << 20
 """The smallest file for which spawning a worker saves time. A new interpreter needs 0.2 CPU seconds to start."""
 DISK_SPILL_THRESHOLD_BYTES = 128 << 20
-"""Smaller databases have so few records that their spill files are kept in memory."""
+"""The minimum database size for which temporary per-record data is written to disk.
+
+Smaller databases have so few records that this data is kept in memory.
+"""
 MAX_MEMORY_SPILL_BYTES = 48 << 20
-"""The combined limit for the in-memory spill files of all processes."""
+"""The maximum total size of the temporary files that all processes keep in memory."""
 _NUMBER = struct.Struct("<I")
 # numpy's linear algebra threads are not needed here. They slow down startup and prevent forking.
 _ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
@@ -62,7 +66,10 @@ def worker_environment() -> dict[str, str]:
 
 
 class SpillFiles(NamedTuple):
-    """The spill file descriptors (one per process, parent first), and an optional size limit for each file."""
+    """The descriptors of the temporary files for per-record data, and an optional size limit for each file.
+
+    Each process has one file, and the parent's file is listed first.
+    """
 
     files: Sequence[int]
     max_bytes: int | None
@@ -194,10 +201,11 @@ class WorkerPool:
     def prepare(
         self, source: OpenedSource, *, processes: int | None, has_threads: bool = False, scratch: Path | None = None
     ) -> None:
-        """Create the shared files, and either spawn the workers now or plan to `fork` them later.
+        """Create the files that the processes share, and decide how to start the workers.
 
-        `processes` includes the parent, and None selects the number by file size. Set `has_threads` if the caller is
-        about to start threads. `scratch` is the directory for spill files.
+        The workers are either spawned immediately or started later by a call to `fork`. `processes` is the number of
+        processes, including the parent. If it is None, the number depends on the file size. Set `has_threads` if the
+        caller is about to start threads, which would prevent forking. `scratch` is the directory for temporary files.
         """
         os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # This has no effect if numpy is already loaded.
         should_fork = may_fork() and not has_threads
@@ -221,7 +229,10 @@ class WorkerPool:
             self.workers += [WorkerProcess.spawn(number, [source.fd, *files]) for number in range(1, count + 1)]
 
     def fork(self, serve: Callable[[int, BinaryIO, BinaryIO], None]) -> None:
-        """Fork the planned workers. Each calls `serve` with its number and its request and response pipes."""
+        """Fork the worker processes, if `prepare` chose to start them by forking.
+
+        Each worker calls `serve` with its worker number, its request pipe and its response pipe.
+        """
         count = self._pending_forks
         self._pending_forks = 0
         for number in range(1, count + 1):
@@ -269,9 +280,10 @@ class WorkerPool:
 
 @contextmanager
 def worker_pool() -> Iterator[WorkerPool]:
-    """Yield an empty pool, and stop its workers on exit.
+    """Yield an empty worker pool, and stop any workers in it when the context exits.
 
-    Enter this context before opening the source, so that the workers terminate while the parent unmaps the file.
+    Enter this context before opening the database file. With that order, the workers can shut down while the parent is
+    unmapping the file.
     """
     with ExitStack() as stack:
         pool = WorkerPool(stack)

@@ -42,9 +42,9 @@ def program_name() -> str:
 
 
 def _print_help(args: list[str]) -> bool:
-    """Handle `[COMMAND]... --help`, and return whether the help was printed.
+    """Print the help if the arguments have the form `[COMMAND]... --help`, and return whether it was printed.
 
-    This saves about 20% of the run time by not importing `program`.
+    This shortcut avoids importing the `program` module, which saves about 20% of the run time.
     """
     if args[-1:] not in (["--help"], ["-h"]) or not all(word.isalpha() for word in args[:-1]):
         return False

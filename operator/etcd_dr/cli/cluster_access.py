@@ -1,4 +1,7 @@
-"""Access to a cluster's store. `wiring` is imported on demand, because it loads the configuration models."""
+"""Open the store that holds a cluster's backups.
+
+The `wiring` package is imported only when needed, because it loads the configuration models, which is slow.
+"""
 
 from __future__ import annotations
 
@@ -33,12 +36,12 @@ _FAST_PATH_OPTIONS = {"store", "cluster", "output", "quiet"}
 
 @dataclass(frozen=True, slots=True)
 class ClusterAccess:
-    """A command's access to one cluster's settings and to its backups in an open store."""
+    """Gives a command access to one cluster's settings and to the open store that holds its backups."""
 
     archive: Archive
     find_target: Callable[[], Target]
     has_settings: bool = True
-    """False if only the store's path was specified, in which case all settings have their default values."""
+    """Whether the user specified any settings besides the store's path. If not, the defaults apply."""
 
     @property
     def target(self) -> Target:
@@ -68,9 +71,10 @@ class ClusterAccess:
         return ConfiguredToolset(self.target, self.context, self.archive)
 
     def shell_url(self, key: str) -> str:
-        """Return the URL of an object or folder, quoted for use as the value of `--store` in a shell.
+        """Return the URL of an object or folder, shell-quoted for use as the value of `--store`.
 
-        JSON output uses `store.url(key)` instead, because scripts compare those URLs.
+        The URL can include store settings. For JSON output, use the plain URL from `store.url(key)` instead, because
+        scripts compare the URLs in that output.
         """
         return shlex.quote(self.target.require_store().url_with_settings(self.store.url(key)))
 
@@ -79,8 +83,8 @@ class ClusterAccess:
 def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
     """Open the cluster's store for a read-only command.
 
-    If the store is a directory and no other setting is specified, it is opened directly, because loading the
-    configuration models takes longer than reading the directory.
+    If the store is a directory and no other setting is specified, the directory is opened without loading the
+    configuration models, because loading them takes longer than reading the directory.
     """
     context = invocation.context()
     root, cluster = _plain_directory(invocation)
@@ -99,9 +103,10 @@ def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
 
 
 def _plain_directory(invocation: Invocation) -> tuple[Path | None, str | None]:
-    """Return the store directory and the specified cluster name.
+    """Return the store directory and the cluster name that the user specified.
 
-    The directory is None if the store option is not an unambiguous path, or if another setting could affect the store.
+    The directory is returned only if `--store` is clearly a directory path and no other setting could affect the store.
+    In all other cases, the directory is None.
     """
     variables = {name: value for name, value in invocation.environment.items() if name.startswith("ETCD_DR_")}
     location = invocation.options.store or variables.get("ETCD_DR_STORE", "")
@@ -128,10 +133,12 @@ def _plain_directory(invocation: Invocation) -> tuple[Path | None, str | None]:
 def open_cluster(
     invocation: Invocation, context: Context | None = None, *, by_members: bool = False
 ) -> Iterator[ClusterAccess]:
-    """Open the cluster's store for the duration of the block, and update the index if snapshots were changed.
+    """Open the cluster's store for the duration of the `with` block.
 
-    If the store contains several clusters and the user did not specify one, `by_members` selects the cluster by
-    querying the etcd endpoints. Raises UsageError if the cluster is ambiguous.
+    If the block changes any snapshots, the store's snapshot index is updated afterward.
+
+    A store can contain several clusters. If the user did not specify a cluster and `by_members` is set, the cluster is
+    identified by querying the etcd endpoints. Raises UsageError if the cluster is still ambiguous.
     """
     from etcd_dr.wiring import layout_of
 

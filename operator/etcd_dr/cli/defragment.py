@@ -1,7 +1,8 @@
 """The `etcd-dr members defragment` command.
 
-The plan is recalculated before each member, so the leader is defragmented last even if leadership changes. An active
-NOSPACE alarm is always reported, because the cluster rejects writes even after a successful run.
+The order of the members is recalculated before each one is defragmented, so that the leader comes last even if
+leadership changes. An active NOSPACE alarm is always reported, because the alarm makes the cluster reject writes even
+after a successful defragmentation.
 """
 
 from __future__ import annotations

@@ -46,7 +46,10 @@ class DetectionInvocation(Protocol):
 
 
 def detect_cluster(invocation: DetectionInvocation, target: Target) -> Target | None:
-    """Detect the cluster on the --ssh-node nodes or on this host, or return None. Raises NodeError or ConfigError."""
+    """Detect the etcd cluster on the nodes specified with --ssh-node, or on this host by default.
+
+    Return the target with the detected settings, or None if no cluster is found. Raises NodeError or ConfigError.
+    """
     detector = _create_detector(invocation, target, invocation.context(with_events=False))
     if target.ssh_nodes:
         discovery = inspect_specified_nodes(detector, _specified_nodes(target))
@@ -66,9 +69,10 @@ def detect_for_recovery(
     stored: Sequence[MemberListEntry],
     confirm: ConfirmNodes,
 ) -> tuple[Target, NodeDiscoveryResult]:
-    """Detect all nodes of the cluster.
+    """Detect all nodes of the cluster, and return the updated target and the discovery result.
 
-    `stored` is the newest snapshot's member list. Raises NodeError, ConfigError or NothingPossible.
+    `stored` is the member list that was saved with the newest snapshot. Raises NodeError, ConfigError or
+    NothingPossible.
     """
     detector = _create_detector(invocation, target, context)
     if target.ssh_nodes:
@@ -154,7 +158,10 @@ def _raise_if_unusable(nodes: Sequence[DiscoveredNode]) -> None:
 
 
 def _report_discovery(invocation: DetectionInvocation, discovery: NodeDiscoveryResult, target: Target) -> Target:
-    """Print the detected nodes. Return the target, including this host's etcd setup if the host is a node."""
+    """Print the detected nodes and return the updated target.
+
+    If this host is one of the nodes, its etcd setup is added to the target.
+    """
     setup = next(node.setup for node in discovery.nodes if node.setup is not None)
     names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in discovery.nodes)
     line = f"detected etcd as {setup.description} on {format_count(len(discovery.nodes), 'node')}: {names}"

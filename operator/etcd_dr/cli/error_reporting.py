@@ -19,9 +19,9 @@ from etcd_dr.hint_completion import HintCompleter
 class ErrorReporter:
     """Prints a command's error and determines the exit status (docs/reference/exit-statuses.md).
 
-    With `as_json`, the error is printed as a single line of JSON, so that scripts can separate it from the result and
-    from log lines. `status` overrides the exit status of the error class. `paste` adds the current options to the
-    commands in the hint.
+    If `as_json` is set, the error is printed as a single line of JSON, so that scripts can distinguish it from the
+    command's result and from log lines. `status` overrides the exit status that the error class defines. `paste` adds
+    the user's command-line options to any commands that the error suggests.
     """
 
     stream: TextIO

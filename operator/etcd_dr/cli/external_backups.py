@@ -1,7 +1,7 @@
-"""The `etcd-dr watch` command, which verifies another tool's backups and never writes to their location.
+"""The `etcd-dr watch` command, which verifies backups that another tool has created.
 
-If a location is specified, the command needs no configuration, store or running etcd, and saves the results only if
-`--store` is set.
+The command never writes to the backup location. If the user specifies that location as an argument, no configuration,
+store or running etcd is required. In that case, the results are saved only if `--store` is set.
 """
 
 from __future__ import annotations
@@ -212,7 +212,7 @@ def _check_files(
 def _run_drill(
     target: Target, outcome: BackupScanOutcome, ports: ConfiguredToolset
 ) -> DrillOutcome | EtcdDrError | None:
-    """Run a drill on the newest verified backup, or return None if there is no such backup.
+    """Test a restore of the newest verified backup and return the outcome, or None if no backup is verified.
 
     If an etcd tool is missing or fails, the error is returned instead of raised, because the backup may still be valid.
     """
@@ -252,9 +252,10 @@ class _FileProgress:
 
 @dataclass(frozen=True, slots=True)
 class _ExternalBackupReport:
-    """The results of checking the external backups.
+    """The results of checking the backups that another tool has created.
 
-    `location_argument` is shell-quoted with a leading space, or empty if the user did not specify a location.
+    `location_argument` is the backup location, shell-quoted and preceded by a space so that it can be appended to a
+    command. It is empty if the user did not specify a location.
     """
 
     target: Target
@@ -432,7 +433,8 @@ def _omitted_file_notes(report: _ExternalBackupReport) -> Iterator[str]:
     for reason, number in ledger.passed_over.items():
         if reason == NATIVE_SNAPSHOTS and report.location_argument:
             yield hint(
-                f"{format_count(number, 'snapshot file')} created by etcd-dr {singular_or_plural(number, 'was', 'were')} skipped. "
+                f"{format_count(number, 'snapshot file')} created by etcd-dr "
+                f"{singular_or_plural(number, 'was', 'were')} skipped. "
                 "For details, run:",
                 ShellCommand(f"etcd-dr snapshot list --store{report.location_argument}"),
             )

@@ -42,7 +42,7 @@ def _format_versions(document: VersionDocument) -> str:
 def _library_versions() -> dict[str, str]:
     """Return the installed versions of the main dependencies.
 
-    This is faster than `importlib.metadata`, which runs an email parser over each METADATA file.
+    This function avoids `importlib.metadata`, which is slow because it parses each METADATA file with an email parser.
     """
     versions = dict.fromkeys(("boto3", "grpcio", "protobuf", "pydantic", "pyrage", "zstandard"), "missing")
     for directory in reversed(sys.path):  # Earlier entries take precedence, as they do for imports.

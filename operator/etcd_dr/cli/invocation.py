@@ -1,7 +1,7 @@
 """The state of one command invocation: its options, configuration, target cluster and output streams.
 
-Every command imports this module, including `snapshot status FILE`, which must not load pydantic. The configuration,
-adapters and workflows are therefore imported on first use.
+The configuration, adapters and workflows are imported on first use. This is necessary because every command imports
+this module, and some commands, such as `snapshot status FILE`, must not load pydantic.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ CONFIG_VARIABLE = "ETCD_DR_CONFIG"
 
 @dataclass(slots=True)
 class _InvocationCache:
-    """Values that are loaded, detected or prompted for only once per invocation."""
+    """Caches values so that each is loaded, detected or requested from the user only once per command."""
 
     is_config_loaded: bool = False
     config: Config | None = None
@@ -109,10 +109,10 @@ class Invocation:
     def print_result(
         self, document: Document | Callable[[], Document], page: PageElement | Callable[[], PageElement]
     ) -> None:
-        """Print `document` if the output format is JSON or YAML, and `page` otherwise.
+        """Print `document` if the output format is JSON or YAML, or `page` if the format is a table.
 
-        Either argument can be a function, which is called only if its format is selected. A page function that prints
-        its own output returns None.
+        Either argument can be a function, which is called only if its format is selected. If `page` is a function that
+        prints the output itself, it must return None.
         """
         if self.output is not OutputFormat.TABLE:
             self.screen.write(document_text(self.output, document() if callable(document) else document))
@@ -163,9 +163,9 @@ class Invocation:
     def target(self, *, queries_members: bool = True, needs_nodes: bool = False) -> Target:
         """Return the settings of the cluster that the command operates on.
 
-        If `queries_members` is set and the settings do not describe a cluster, the cluster is detected on this machine
-        or on the --ssh-node nodes. If `needs_nodes` is set, detection also runs when the settings specify only
-        endpoints. Raises UsageError, ConfigError or NodeError.
+        If `queries_members` is set and no cluster is configured, this method tries to detect a cluster on this machine
+        or on the nodes specified with --ssh-node. Set `needs_nodes` to also run detection when etcd endpoints are
+        configured but nodes are not. Raises UsageError, ConfigError or NodeError.
         """
         target = self.configured_target(queries_members=queries_members)
         if not queries_members:
@@ -185,7 +185,11 @@ class Invocation:
         return target
 
     def target_for_files(self) -> Target:
-        """Return the target for checking files, without assuming that they come from the cluster on this host."""
+        """Return the cluster settings to use when verifying backup files.
+
+        Unlike `target`, this method does not fall back to the cluster on this host, because the files may come from a
+        different cluster.
+        """
         target = self.configured_target()
         return self.target() if target.describes_cluster or target.ssh_nodes else target
 
@@ -202,22 +206,29 @@ class Invocation:
 
     @property
     def may_be_on_node(self) -> bool:
-        """Whether to inspect this machine for etcd. Only root can read a node's manifests and keys."""
+        """Whether to look for an etcd member on this machine.
+
+        This requires running as root, because only root can read a node's manifests and private keys.
+        """
         from etcd_dr.adapters.local_server import may_run_etcd
 
         return self.process.detects_local_etcd and os.geteuid() == 0 and may_run_etcd()
 
     def target_at(self, endpoints: Sequence[str]) -> Target:
-        """Return the target for detected endpoints, applying ETCDCTL_* variables and flags such as --cert."""
+        """Return the settings for connecting to the given etcd endpoints.
+
+        The ETCDCTL_* environment variables and flags such as --cert are applied to the result.
+        """
         if self._cache.target_with_endpoints is None:
             environment = {**self.environment, "ETCDCTL_ENDPOINTS": ",".join(endpoints)}
             self._cache.target_with_endpoints = self._resolve_target(self.options.specified(), environment)
         return self._cache.target_with_endpoints
 
     def configured_target(self, *, queries_members: bool = True) -> Target:
-        """Return the target that the settings describe, without running cluster detection.
+        """Return the cluster settings that the user configured, without running cluster detection.
 
-        On a terminal, this prompts for a missing etcd password. Raises UsageError or ConfigError.
+        If an etcd password is missing and the command runs in a terminal, the user is prompted for the password. Raises
+        UsageError or ConfigError.
         """
         if self._cache.target is None:
             self._cache.target = self._resolve_target(self.options.specified(), self.environment)
@@ -258,7 +269,7 @@ class Invocation:
         )
 
     def encryption(self) -> EncryptionSection:
-        """Return the encryption settings without resolving a cluster, for reading a local file."""
+        """Return the encryption settings needed to read a local file, without selecting a cluster."""
         from etcd_dr.config.layers import resolve_encryption
 
         return resolve_encryption(self.config(), self.options.specified())
@@ -271,12 +282,15 @@ class Invocation:
         suppressed_events: Collection[str] = (),
         is_awaited: bool = True,
     ) -> Context:
-        """Create the context for this invocation's workflows.
+        """Create the context in which this command's workflows run.
 
-        Without `cancellation`, only an interrupt stops a workflow. To avoid repeating the result in the log, pass
-        `with_events=False` to suppress all events, or list individual events in `suppressed_events`. Both are ignored
-        if the user specified --log-level. Commands that store a snapshot pass `is_awaited=False`, so that an initial
-        store outage is retried instead of losing the snapshot.
+        If `cancellation` is omitted, a workflow can be stopped only by a KeyboardInterrupt.
+
+        To keep log events from repeating the command's output, pass `with_events=False` to suppress all events, or list
+        individual events in `suppressed_events`. Both arguments are ignored if the user specified --log-level.
+
+        By default, requests fail quickly if the store is unreachable from the start. Commands that save a snapshot pass
+        `is_awaited=False` to keep retrying, so that a brief outage does not cause the snapshot to be lost.
         """
         from etcd_dr.adapters.context import (
             CancellationSwitch,
@@ -359,7 +373,7 @@ def confirm(
     yes: bool,
     preview_hint: str = "To preview the changes, use --dry-run.",
 ) -> None:
-    """Require the user to type the cluster name, unless `yes` is set.
+    """Prompt the user to confirm an action by typing the cluster name, unless `yes` is set.
 
     Raises Cancelled if the user quits, and UsageError if standard input is not a terminal.
     """

@@ -1,4 +1,4 @@
-"""The `etcd-dr kit` commands, which create and check a break-glass kit to keep outside the cluster."""
+"""The `etcd-dr kit` commands, which create and check an emergency recovery kit kept outside the cluster."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _KIT_VERDICTS = {
 }
 _RESULT_LABELS = {KitResult.FAILED: "FAILED", KitResult.SKIPPED: "skipped"}
 _CHECK_TITLES = {"log of changes": "change log"}
-"""Display names of the checks whose name in the JSON output is not the standard term."""
+"""Maps check names from the JSON output to the titles shown to users, if the two differ."""
 
 
 def create(invocation: Invocation, options: commands.KitCreateCommand) -> None:

@@ -34,7 +34,10 @@ if TYPE_CHECKING:
 
 READER_GONE_STATUS = 141  # 128 + SIGPIPE, as if that signal had killed the process.
 _SGR_CODES = {"good": "32", "bad": "1;31", "doubtful": "33", "weak": "2", "strong": "1"}
-"""The ECMA-48 SGR parameters for each style. Other styles, such as `whole`, affect only the layout."""
+"""The terminal escape codes (ECMA-48 SGR parameters) for each text style.
+
+Styles that are not listed here, such as `whole`, affect only the layout.
+"""
 _STATUSES_BY_STYLE = {
     "good": "ok met yes passed finished done healthy answers",
     "doubtful": "warning unknown at-risk yes-but reservation doubt inconclusive learner down never-started said-intact "
@@ -47,27 +50,36 @@ _DEFAULT_COLUMNS = 80
 _UNLIMITED_WIDTH = 1 << 30
 _COLUMN_GAP = 2
 _BATCH_SIZE = 1000
-"""Long tables and lists are processed in batches, because their complete text can be larger than the database."""
+"""The number of table rows or list items to format at a time.
+
+Output is formatted in batches because the complete text can be larger than the database.
+"""
 _CELL_CACHE_SIZE = 64  # Most cells repeat the cell in the previous row.
 _PREFERRED_COLUMN_WIDTH = 16
 _MIN_COLUMN_WIDTH = 10
 _WORD = re.compile(r"\S+")
 _WORD_OR_CODE = re.compile(r"(?:`[^`]*`|\S)+")
 _LINE_PREFIX = re.compile(r" *(?:[-*] |\d+\. +)?")
-"""The indentation and list marker of a line. Wrapped lines are aligned with the text that follows it."""
+"""Matches the indentation and list marker at the start of a line.
+
+When the line is wrapped, its continuation lines are aligned with the text after this prefix.
+"""
 _COMMAND_INDENT = "  "
 _HINT = "hint"
 
 
 class ReaderGone(Exception):
-    """The process that reads the output, such as `head`, closed the pipe. The command then exits silently."""
+    """Raised when the process that reads the output, such as `head`, has closed the pipe.
+
+    The command exits without printing an error.
+    """
 
 
 class Screen:
     """An output stream and its terminal capabilities.
 
-    `columns` overrides the terminal width. If `wrap_commands` is set, long commands are also wrapped, which suits
-    output that is not meant to be pasted.
+    `columns` overrides the terminal width. If `wrap_commands` is set, long shell commands are wrapped like other text.
+    Use that option only for output that users are not expected to copy and paste.
     """
 
     def __init__(self, stream: TextIO, *, columns: int | None = None, wrap_commands: bool = False) -> None:
@@ -93,7 +105,7 @@ class Screen:
             return _DEFAULT_COLUMNS
 
     def check_reader(self) -> None:
-        """Raise ReaderGone if the reader has closed the pipe, without writing to it."""
+        """Raise ReaderGone if the output pipe has been closed by its reader. This check writes nothing to the pipe."""
         try:
             poll = select.poll()
             poll.register(self.stream.fileno(), 0)
@@ -218,7 +230,10 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class HintBlock:
-    """A hint after a label. Sentences are wrapped and aligned after the label, and each command has its own line."""
+    """A labeled hint in a command's output.
+
+    Its text is wrapped and aligned to the right of the label, and each shell command is printed on its own line.
+    """
 
     text: str
     label: str
@@ -248,7 +263,10 @@ def table(
 def long_table(
     headings: Sequence[str], rows: Callable[[], Iterable[Sequence[str]]], *, right: Sequence[str] = ()
 ) -> Table:
-    """Build a table whose rows are not kept in memory. `rows` is called once to measure them and once to print them."""
+    """Build a table whose rows are not kept in memory.
+
+    The `rows` function is called twice: once to measure the column widths, and once to print the rows.
+    """
 
     class LazyRows:
         def __iter__(self) -> Iterator[list[StyledText]]:
@@ -403,7 +421,7 @@ def _fit_columns(natural_widths: Sequence[int], min_widths: Sequence[int], *, ma
 
 
 def _measure_columns(rows: Iterator[Sequence[StyledText]], *, columns: int) -> tuple[list[int], list[int]]:
-    """Return two lists with one width per column: the widest cell, and the widest single word."""
+    """Return two lists: the width of the widest cell in each column, and the width of the widest word in each."""
     texts = [0] * columns
     words = [0] * columns
     while batch := list(islice(rows, _BATCH_SIZE)):

@@ -2,12 +2,13 @@
 
 SIGINT, SIGTERM and SIGHUP all request a shutdown:
 
-- Long-running commands use `cancel_on_signals` to stop cooperatively. Elsewhere, a signal raises KeyboardInterrupt.
-- An unresponsive store or member must not block the shutdown. If a command declares a `when_stopped` hint, the process
-  prints an error and exits after `STOP_GRACE_SECONDS` without cleaning up. This is safe because every workflow
-  tolerates SIGKILL.
-- Commands that must clean up, such as the operator and the demo, declare no such hint and have no time limit. A second
-  signal raises KeyboardInterrupt.
+- Long-running commands use `cancel_on_signals` to stop cooperatively. Outside that context manager, a signal raises
+  KeyboardInterrupt.
+- If a command declares a `when_stopped` hint, it has `STOP_GRACE_SECONDS` to stop. After that time, the process prints
+  an error and exits without cleaning up, so that an unresponsive store or member cannot block the shutdown. This is
+  safe because every workflow tolerates SIGKILL.
+- Commands that must clean up, such as the operator and the demo, do not declare that hint and can take as long as they
+  need to stop. A second signal raises KeyboardInterrupt.
 """
 
 from __future__ import annotations
@@ -40,10 +41,11 @@ _SHOW_CURSOR = "\x1b[?25h"
 _WAKE_SIGNAL = signal.SIGURG
 _FIRST_WAKE_RETRY_SECONDS = 0.05
 _WAKE_RETRY_SECONDS = 1.0
-"""The interval between repeated wake-up signals, which must exceed 200 ms.
+"""The interval between the signals that are sent to wake the main thread. It must exceed 200 ms.
 
-gRPC checks for signals every 200 ms, but restarts that timer whenever it is interrupted (see
-_INTERRUPT_CHECK_PERIOD_MS, and EINTR in ev_epoll1_linux.cc). A shorter interval would block the main thread forever.
+gRPC checks for signals every 200 ms, but restarts its timer whenever it is interrupted (see _INTERRUPT_CHECK_PERIOD_MS,
+and EINTR in ev_epoll1_linux.cc). With a shorter interval, that timer would never expire, and the main thread would stay
+blocked forever.
 """
 
 
@@ -108,7 +110,10 @@ class StopHandler:
         self._report_lock = threading.Lock()
         self.signal_name = ""
         self.has_interrupted = False
-        """Whether this handler raised KeyboardInterrupt. Libraries such as pydantic may wrap that exception."""
+        """Whether this handler has raised KeyboardInterrupt.
+
+        The flag is needed because libraries such as pydantic may wrap the KeyboardInterrupt in another exception.
+        """
 
     def __call__(self, number: int, _frame: object) -> None:
         self.has_interrupted = True
@@ -116,7 +121,10 @@ class StopHandler:
         raise KeyboardInterrupt
 
     def record_signal(self, number: int) -> None:
-        """Record the first signal and, if allowed, schedule a forced exit. Safe to call from a signal handler."""
+        """Record the first termination signal, and schedule a forced exit if the current command allows one.
+
+        It is safe to call this method from a signal handler.
+        """
         if self.signal_name:
             return
         self.signal_name = signal.Signals(number).name
@@ -126,7 +134,10 @@ class StopHandler:
             timer.start()
 
     def acquire_report_lock(self) -> bool:
-        """Return True for the first caller only, so that the final error is printed once."""
+        """Try to acquire the right to print the final error, and return whether the attempt succeeded.
+
+        Only the first caller succeeds, so the error is printed only once.
+        """
         return self._report_lock.acquire(blocking=False)
 
     def _force_exit(self) -> None:
@@ -151,7 +162,7 @@ def show_cursor(stream: TextIO) -> None:
 def override_signal_handlers(handler: Callable[[int, Any], object]) -> Iterator[Mapping[signal.Signals, Any]]:
     """Temporarily install `handler` for the termination signals, and yield the previous handlers.
 
-    Ignored signals stay ignored, as nohup requires.
+    Signals that are currently ignored are left unchanged, so that `nohup` keeps working.
     """
     previous = {
         number: installed for number in SIGNALS if (installed := signal.getsignal(number)) is not signal.SIG_IGN
@@ -169,8 +180,9 @@ def override_signal_handlers(handler: Callable[[int, Any], object]) -> Iterator[
 def cancel_on_signals() -> Iterator[CancellationSwitch]:
     """Yield a cancellation switch that is triggered by the first termination signal.
 
-    A second signal raises KeyboardInterrupt. A signal received earlier triggers the switch immediately, because a
-    library may have swallowed its KeyboardInterrupt. Must be called from the main thread.
+    A second signal raises KeyboardInterrupt. If a signal arrived before this context was entered, the switch is
+    triggered immediately, because a library may have suppressed the resulting KeyboardInterrupt. This function must be
+    called from the main thread.
     """
     installed = map(signal.getsignal, SIGNALS)
     outer = next((handler for handler in installed if isinstance(handler, StopHandler)), None)
@@ -200,10 +212,11 @@ class _CancellationHandler:
 
 
 def read_user_input(stdin: TextIO) -> str:
-    """Read a line of user input. Return an empty string at end of input or after a termination signal.
+    """Read a line of user input. Return an empty string at the end of input or after a termination signal.
 
-    Python resumes a read if the signal handler returns normally (PEP 475), so this function installs a handler that
-    raises. A signal that arrived while the prompt was being printed also counts.
+    This function temporarily installs a signal handler that raises an exception, because Python resumes an interrupted
+    read if the handler returns normally (PEP 475). If a signal already arrived while the prompt was being printed, the
+    function returns without reading.
     """
     if threading.current_thread() is not threading.main_thread():
         return stdin.readline()

@@ -1,4 +1,7 @@
-"""Progress reporting on standard error: a progress bar on a terminal, and one line per phase otherwise."""
+"""Progress reporting on standard error.
+
+A progress bar is shown on a terminal. If the output is redirected, one line is printed for each phase instead.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +22,14 @@ _PHASE_LABELS = {
     "examining": "checking the database",
     "comparing": "comparing data",
 }
-"""Progress labels for phases whose names are fixed, because metrics and JSON output use them."""
+"""Maps phase names to the labels that are shown in progress output.
+
+The phases themselves cannot be renamed, because their names appear in metrics and JSON output.
+"""
 
 
 class StoreRetryPrinter:
-    """An `EventSink` that prints store retries as readable messages and forwards all other events."""
+    """An `EventSink` that prints a message when a store request is retried, and forwards all other events."""
 
     def __init__(self, events: EventSink, screen: Screen) -> None:
         self._events = events

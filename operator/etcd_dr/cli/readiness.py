@@ -1,7 +1,7 @@
 """The commands that show whether a cluster is prepared for recovery.
 
-These commands read the store, so they work while etcd is down. `etcd-dr readiness` also checks the nodes if node access
-is configured.
+These commands get their information from the backup store, so they work even while etcd is down. `etcd-dr readiness`
+also checks the nodes if node access is configured.
 """
 
 from __future__ import annotations
@@ -85,7 +85,10 @@ def _objective_rows(report: ObjectivesReport) -> _FactRows:
         warning = " (exceeds the RPO)" if rpo.schedule_is_too_slow else ""
         yield (
             "scheduled worst case",
-            f"up to {format_prose_duration(rpo.max_scheduled_loss)} of data loss even if every snapshot succeeds{warning}",
+            (
+                f"up to {format_prose_duration(rpo.max_scheduled_loss)} of data loss even if every snapshot "
+                f"succeeds{warning}"
+            ),
         )
     if rto.measured is not None and rto.drilled_at is not None:
         yield (

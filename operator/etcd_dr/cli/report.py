@@ -135,7 +135,10 @@ def _report_signer(access: ClusterAccess) -> ReportSigner | None:
 
 
 def _add_allowed_signer(path: Path, signer: ReportSigner) -> None:
-    """Add the signer to the `allowed_signers` file for `ssh-keygen`, keeping the keys of earlier reports."""
+    """Add the signer's public key to the `allowed_signers` file that `ssh-keygen` uses to verify reports.
+
+    Keys that are already in the file are kept, so that earlier reports can still be verified.
+    """
     with translate_file_errors(path, next_step="Specify another directory with --to."):
         before = path.read_text(encoding="utf-8") if path.exists() else ""
         after = with_signer(before, signer)
@@ -180,7 +183,8 @@ def _print_report_results(
             yield [
                 "",
                 (
-                    f"Signed by {signer.name}. Each file has a .sig file next to it. Use {ALLOWED_SIGNERS_NAME} to verify "
+                    f"Signed by {signer.name}. Each file has a .sig file next to it. Use {ALLOWED_SIGNERS_NAME} to "
+                    "verify "
                     "the signatures."
                 ),
             ]

@@ -188,7 +188,8 @@ def _exit_status(request: RequestResource, *, waited: bool, kubectl: str) -> int
 def wrap_in_kubectl_exec(next_step: str, request: RequestResource, kubectl: str) -> str:
     """Return the operator's hint with each etcd-dr command wrapped in `kubectl exec`.
 
-    The operator's pod has access to the members, the store and the keys.
+    The commands should run in the operator's pod, because that pod has access to the etcd members, the snapshot store
+    and the configured key files.
     """
     pod = request.claimed_by.partition("_")[0]
     parts = hint_parts(next_step)

@@ -98,7 +98,7 @@ def _writable_directories(config: Config) -> Iterator[Path]:
 def _executable_path() -> Path:
     """Return the absolute path of the running executable.
 
-    Symlinks are not resolved, because pipx and uv may move their targets.
+    Symlinks are not resolved, because pipx and uv may later move the file that a symlink points to.
     """
     return Path(shutil.which(sys.argv[0]) or sys.argv[0]).absolute()
 
@@ -112,7 +112,7 @@ def _find_non_root_owner(program: Path) -> str:
 
 
 def _quote_for_systemd(path: Path) -> str:
-    """Quote a path and escape its specifiers for use in a unit file. See systemd.syntax(7)."""
+    """Quote a path and escape its `%` characters for use in a systemd unit file. See systemd.syntax(7)."""
     text = str(path).replace("%", "%%")
     if not any(character in text for character in " \t\"'\\$;"):
         return text

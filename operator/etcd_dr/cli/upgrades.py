@@ -1,7 +1,7 @@
 """The `etcd-dr upgrade` commands, which never modify the cluster.
 
-`rehearse` starts the new release on a copy of a member's data, isolated from the network. If no member can be copied,
-it uses a stored snapshot.
+`upgrade rehearse` runs the new etcd release on a copy of a member's data, without network access. If the data cannot be
+copied from any member, the command uses a stored snapshot instead.
 """
 
 from __future__ import annotations
@@ -129,9 +129,9 @@ class UpgradeInspection:
 
 
 def _inspect_cluster_and_store(invocation: Invocation, stack: ExitStack, context: Context) -> UpgradeInspection:
-    """Query the members and the store, which stays open until `stack` exits.
+    """Query the etcd members and the snapshot store, and return their state.
 
-    Store errors are recorded in the result.
+    The store stays open until `stack` is closed. Store errors are recorded in the result instead of being raised.
     """
     target = invocation.target()
     access: ClusterAccess | None = None
@@ -219,7 +219,10 @@ def _collect_upgrade_facts(
 
 
 def _require_store(inspection: UpgradeInspection) -> ClusterAccess:
-    """Raise UsageError if no store is available. Call this before the slow inspection, to fail early."""
+    """Return the object that provides access to the store, or raise UsageError if no store is available.
+
+    Call this function before running the slow upgrade checks, so that the command fails early.
+    """
     if inspection.access is not None:
         return inspection.access
     if inspection.store_problem:
@@ -236,9 +239,10 @@ def _require_store(inspection: UpgradeInspection) -> ClusterAccess:
 
 
 def _take_rollback_snapshot(inspection: UpgradeInspection, report: UpgradeReport) -> UpgradeReport:
-    """Take a rollback snapshot.
+    """Take a snapshot that can be used to roll back the upgrade, and return the updated report.
 
-    Critical findings raise UsageError, because the snapshot would preserve the problems.
+    Raises UsageError if the report contains critical findings, because the snapshot would contain the same problems as
+    the cluster.
     """
     critical_codes = [finding.code for finding in report.findings if finding.severity is Severity.CRITICAL]
     if critical_codes:
@@ -353,7 +357,11 @@ def rehearse(invocation: Invocation, options: UpgradeRehearseCommand) -> int:
 def _choose_member_to_copy(
     inspection: UpgradeInspection, nodes: Mapping[int, MemberUpgradeFacts], name: str | None
 ) -> ListedMember | None:
-    """Return a member with readable files, preferably a follower. Raises UsageError if `name` cannot be copied."""
+    """Choose the member whose data is copied for an upgrade rehearsal, preferring a follower.
+
+    Returns None if no member has readable files. Raises UsageError if `name` specifies a member whose data cannot be
+    copied.
+    """
     rows = sorted(
         (row for row in inspection.cluster.view.listed if row.observation is not None), key=lambda row: row.label
     )
@@ -564,8 +572,8 @@ def _print_status(invocation: Invocation, inspection: UpgradeInspection, report:
 def _read_upgrade_status(inspection: UpgradeInspection, *, target: MinorVersion | None) -> UpgradeStatusReport:
     """Determine the progress of an upgrade and the version that a rollback would return to.
 
-    Raises AccessDenied if the running members all deny access. Reporting them as down could lead the user to stop a
-    working cluster.
+    Raises AccessDenied if all running members deny access. These members are not reported as down, because such a
+    report could lead the user to stop a working cluster.
     """
     denied_endpoints = [
         observation.endpoint for observation in inspection.cluster.view.unreachable if rejects_client(observation)
@@ -611,10 +619,10 @@ def _read_upgrade_status(inspection: UpgradeInspection, *, target: MinorVersion 
 def _snapshot_if_members_match(
     inspection: UpgradeInspection, rollback_snapshot: RollbackSnapshot | None
 ) -> RollbackSnapshot | None:
-    """Return the snapshot if it lists every responding member, or None otherwise.
+    """Return the rollback snapshot if its member list includes every responding member, or None if not.
 
-    A recovery gives all members new IDs. Comparing them with an older snapshot would misreport them as removed members
-    that reappeared.
+    A recovery assigns new IDs to all members. If the new IDs were compared with a snapshot from before the recovery,
+    the current members would be mistaken for removed members that have reappeared.
     """
     responding_ids = {format_etcd_id(status.member_id) for _, status in inspection.cluster.view.statuses}
     return rollback_snapshot if rollback_snapshot is not None and responding_ids <= rollback_snapshot.members else None
@@ -623,7 +631,12 @@ def _snapshot_if_members_match(
 def _infer_rollback_target(
     progress: UpgradeProgress, rollback_snapshot: RollbackSnapshot | None
 ) -> MinorVersion | None:
-    """Return the rollback target if the first member to be upgraded appears not to have restarted."""
+    """Infer the etcd version to roll back to when no responding member has been upgraded yet.
+
+    If a member is unreachable and the other members still run the version recorded in the rollback snapshot, the
+    unreachable member probably failed to restart after its upgrade. Returns the recorded version in that case, and None
+    in all other cases.
+    """
     snapshot_matches = rollback_snapshot is not None and rollback_snapshot.version.major_minor == progress.new
     return progress.new if progress.unreachable and snapshot_matches else None
 
@@ -679,7 +692,11 @@ def _status_page(invocation: Invocation, inspection: UpgradeInspection, report: 
 def _rollback_snapshot_lines(
     invocation: Invocation, rollback_snapshot: RollbackSnapshot | None, progress: UpgradeProgress
 ) -> Page:
-    """Suggest unpinning the snapshot only after the upgrade, because until then it may be the only rollback path."""
+    """Yield the output lines that describe the rollback snapshot.
+
+    If the upgrade is complete, the lines also suggest unpinning the snapshot. This is not suggested earlier, because
+    the snapshot may be the only way to roll back.
+    """
     if rollback_snapshot is not None:
         is_complete = (
             progress.stage is UpgradeStage.SETTLED

@@ -1,4 +1,4 @@
-"""Conversion of click's usage errors to etcd-dr errors, with hints for the options of other tools."""
+"""Converts click's usage errors to etcd-dr errors, adding a hint if an option belongs to another tool."""
 
 from __future__ import annotations
 
@@ -87,7 +87,10 @@ _COMMAND_HINTS: Sequence[tuple[Sequence[str], Sequence[str], str]] = (
     (["config", "operator"], ["-f"], OPTION_HINTS["-c"]),
     (["version"], ["--client"], "Omit this option. The command prints only the local version."),
 )
-"""Entries of the form (commands or groups, flags from other tools, hint). The first matching entry applies."""
+"""Hints to show if the user passes a flag that belongs to another tool.
+
+Each entry is a tuple of (commands or command groups, flags, hint). The first matching entry is used.
+"""
 
 
 def usage_error(error: click.UsageError, context: click.Context, args: Sequence[str]) -> UsageError:

@@ -1,12 +1,14 @@
 """Configuration from `etcd-dr.yaml`, environment variables and command-line flags.
 
-- The file must be sufficient while the Kubernetes API is down. It refers to Kubernetes objects only if etcd runs in the
-  pods of a cluster whose API does not depend on that etcd.
+- The configuration file must remain usable while the Kubernetes API is down. It can therefore refer to Kubernetes
+  objects only if the protected etcd runs in pods and is not the data store of the Kubernetes cluster that hosts those
+  pods.
 - Unknown keys are errors, because a typo could silently disable a backup.
 - Secrets come from separate files or from the S3 credential chain, never from the configuration file.
-- Values are parsed and validated here, so other packages can rely on them.
+- This package parses and validates all values, so other packages can assume that they are valid.
 
-This module imports no models, so that a command can cheaply check whether there is any configuration to load.
+This module does not import the pydantic models, so that a command can quickly check whether there is any configuration
+to load.
 """
 
 PODS_VARIABLES = {"statefulset": "ETCD_DR_STATEFULSET"} | {

@@ -266,7 +266,10 @@ class TripwireSection(Section):
 
     @model_validator(mode="after")
     def _check_window(self) -> Self:
-        """Check that the window spans at least two key counts, which are needed to detect a decline."""
+        """Check that `within` is at least twice as long as `interval`.
+
+        The keys must be counted at least twice in that period to detect a drop in their number.
+        """
         if self.within < 2 * self.interval:
             raise ValueError(
                 f"`within` ({format_config_duration(self.within)}) must be at least twice `interval` "
@@ -347,7 +350,11 @@ class RetentionSection(Section):
     @field_validator("keep_within")
     @classmethod
     def _treat_zero_as_unset(cls, within: timedelta | None) -> timedelta | None:
-        """Treat a zero duration as unset, as the other rules do, so that it does not delete all older snapshots."""
+        """Convert a `keep_within` value of zero to None, which disables the rule.
+
+        Zero also disables the other retention rules. If a zero duration were applied literally, all older snapshots
+        would be deleted.
+        """
         return within or None
 
     @property
@@ -361,7 +368,8 @@ class RetentionSection(Section):
         if self.keep_within < interval:
             raise ValueError(
                 f"keep_within ({format_long_duration(self.keep_within)}) is shorter than the snapshot interval "
-                f"({format_config_duration(interval)}), so only the newest snapshot would be kept; increase keep_within, or use "
+                f"({format_config_duration(interval)}), so only the newest snapshot would be kept; increase "
+                "keep_within, or use "
                 "keep_last: 1"
             )
 
@@ -444,15 +452,17 @@ class ChangesSection(Section):
     @field_validator("interval")
     @classmethod
     def _check_interval(cls, interval: timedelta) -> timedelta:
-        """Check that the upload interval is within the supported range.
+        """Check that the interval between change log uploads is within the supported range.
 
-        After an operator crashes, its successor must be able to read the missing changes before etcd compacts them. In
-        addition, a change log that is not updated within `MAX_ACTIVE_LOG_AGE` is considered stopped.
+        The interval has an upper limit for two reasons. If the operator crashes, the next operator process must read
+        the changes that were not uploaded before etcd compacts them. Also, if the change log is not updated within
+        `MAX_ACTIVE_LOG_AGE`, recording is reported as stopped.
         """
         if not _MIN_UPLOAD_INTERVAL <= interval <= _MAX_UPLOAD_INTERVAL:
             raise ValueError(
                 f"the interval must be between {format_config_duration(_MIN_UPLOAD_INTERVAL)} and "
-                f"{format_config_duration(_MAX_UPLOAD_INTERVAL)}, not {format_config_duration(interval)} (Kubernetes compacts etcd's "
+                f"{format_config_duration(_MAX_UPLOAD_INTERVAL)}, not {format_config_duration(interval)} (Kubernetes "
+                "compacts etcd's "
                 "history after five minutes)"
             )
         return interval
@@ -460,11 +470,15 @@ class ChangesSection(Section):
     @field_validator("keep")
     @classmethod
     def _check_retention(cls, keep: timedelta) -> timedelta:
-        """Reject a very short retention. A value such as 0s, intended as "forever", would delete all changes."""
+        """Reject a change log retention period that is shorter than the minimum.
+
+        A user might specify `0s` to mean "keep forever", but that value would delete all recorded changes.
+        """
         if keep < _MIN_CHANGE_RETENTION:
             raise CorrectableValue(
                 f"{format_long_duration(keep)} is shorter than the minimum retention of "
-                f"{format_long_duration(_MIN_CHANGE_RETENTION)}; older changes are deleted, so use a large value such as "
+                f"{format_long_duration(_MIN_CHANGE_RETENTION)}; older changes are deleted, so use a large value such "
+                "as "
                 "3650d for long-term retention"
             )
         return keep

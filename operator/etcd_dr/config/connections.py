@@ -91,9 +91,10 @@ def _suggest_endpoint(endpoint: str) -> str:
 
 
 def suggest_ipv6_brackets(url: str) -> str:
-    """Return the URL with brackets around its IPv6 address, or an empty string if none are missing.
+    """Return the URL with brackets added around its IPv6 address, or an empty string if none are needed.
 
-    This is only a suggestion, because an address such as `fd00::5:2379` is ambiguous.
+    The result is only a suggestion, because the last part of an address such as `fd00::5:2379` may or may not be a
+    port.
     """
     scheme, separator, rest = url.partition("://")
     netloc, slash, path = rest.partition("/")
@@ -149,7 +150,10 @@ class NodeSection(Section):
     @field_validator("address")
     @classmethod
     def _normalize_address(cls, text: str | None) -> str | None:
-        """Reject a port and strip IPv6 brackets, because ssh expects a bare address."""
+        """Remove the brackets from an IPv6 address, and reject an address that includes a port.
+
+        ssh expects only a host name or an IP address.
+        """
         if text is not None and (match := re.fullmatch(r"([^:]+|\[.+\]):(\d+)", text)):
             raise CorrectableValue(
                 f"the address must not include a port; use address: {match[1].strip('[]')}, and set ssh: "

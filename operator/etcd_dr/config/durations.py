@@ -31,7 +31,10 @@ _CALENDAR_UNITS = {
 _DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)([A-Za-z]+)", re.ASCII)
 _DURATION = re.compile(r"(?:\d+(?:\.\d+)?[A-Za-z]+)+", re.ASCII)
 _MAX_PLAUSIBLE_MONTHS = 120
-"""The largest `m` value that could plausibly mean months of retention. Larger values are accepted as minutes."""
+"""The largest number with the unit `m` that a user might intend as months in a retention period.
+
+Larger numbers are interpreted as minutes.
+"""
 _ISO_DURATION = re.compile(
     r"P(?=.)(?:([\d.]+)W)?(?:([\d.]+)D)?(?:T(?=.)(?:([\d.]+)H)?(?:([\d.]+)M)?(?:([\d.]+)S)?)?", re.ASCII | re.IGNORECASE
 )
@@ -56,7 +59,10 @@ def parse_duration(text: str) -> timedelta:
 
 
 def parse_long_duration(text: str) -> timedelta:
-    """Parse a retention period, rejecting values such as `6m` that restic users may intend as months."""
+    """Parse a retention period.
+
+    Values such as `6m` are rejected as ambiguous, because `m` means minutes in etcd-dr but months in restic.
+    """
     duration = parse_duration(text)
     (count, unit), *rest = _split_duration(text)
     if unit == "m" and 0 < float(count) <= _MAX_PLAUSIBLE_MONTHS and not (rest and rest[0][1] in ("s", "ms")):
@@ -89,7 +95,10 @@ def _split_duration(text: str) -> list[tuple[str, str]]:
 
 
 def _format_in_days(parts: list[tuple[str, str]]) -> str:
-    """Format a duration that has months or years in days. If it includes years, `m` is interpreted as months."""
+    """Convert a duration that uses months or years to days, and return it as a string.
+
+    If the duration includes years, the unit `m` is interpreted as months instead of minutes.
+    """
     has_years = any(_CALENDAR_UNITS.get(unit) == _YEAR for _, unit in parts)
     lengths = {**_UNIT_DURATIONS, **_CALENDAR_UNITS, **({"m": _MONTH} if has_years else {})}
     return format_config_duration(sum((float(count) * lengths[unit] for count, unit in parts), timedelta(0)))

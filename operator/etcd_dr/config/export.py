@@ -38,7 +38,10 @@ _NOT_REQUIRED_BY_KIT = (
 
 
 def export_cluster_yaml(target: Target, *, cluster: str, signers: Sequence[Signer] = ()) -> str:
-    """Return this cluster's etcd-dr.yaml for a break-glass kit, with `signers` inlined and without the signing key."""
+    """Return the contents of the `etcd-dr.yaml` file to include in this cluster's break-glass kit.
+
+    The file lists the public keys of `signers` and omits the private signing key.
+    """
     store = target.require_store()
     sections = {name: getattr(target, name) for name in _CLUSTER_SECTIONS}
     cluster_entry: dict[str, object] = {"name": cluster, "store": store.name}

@@ -41,7 +41,10 @@ _SIZE = re.compile(r"(\d+(?:\.\d+)?) ?([KMG])i?B?", re.IGNORECASE | re.ASCII)
 _LIST_SEPARATOR = re.compile(r"[,;\n]|:(?=/(?!/))")
 """Matches list separators in an environment variable, as in `/opt/a,/opt/b` or `/opt/a:/opt/b`."""
 STRAY_CHARACTERS = " \t\r\n\v\f\u00a0\u200b\ufeff\"'`\u2018\u2019\u201c\u201d\u201e"
-"""Whitespace and quotes that Windows line endings, environment files or copy and paste leave around a value."""
+"""Whitespace and quotation marks that may accidentally surround a value.
+
+They typically come from Windows line endings, environment files or pasted text.
+"""
 
 
 class CorrectableValue(ValueError):
@@ -77,7 +80,10 @@ def check_time_zone(text: str) -> str:
 
 
 class EnvironmentString(str):
-    """A string from an environment variable. As a relative path, it always refers to the working directory."""
+    """A string that was read from an environment variable.
+
+    If the string is a relative path, it is always resolved against the working directory.
+    """
 
     __slots__ = ()
 
@@ -142,9 +148,15 @@ def _normalize_listen_address(value: object) -> object:
 
 ListenAddress = Annotated[str, BeforeValidator(_normalize_listen_address)]
 Text = Annotated[str, BeforeValidator(_require_string)]
-"""A string inside a mapping or list. `Section` applies the same check to its direct fields."""
+"""A string type for mapping values and list items. It rejects values that YAML parsed as another type.
+
+Ordinary fields do not need this type, because `Section` already checks them.
+"""
 Number = Annotated[float, BeforeValidator(_reject_boolean)]
-"""A number inside a mapping or list. `Section` applies the same check to its direct fields."""
+"""A number type for mapping values and list items. It rejects YAML booleans.
+
+Ordinary fields do not need this type, because `Section` already checks them.
+"""
 ClusterName = Annotated[str, AfterValidator(_check_cluster_name)]
 TimeZoneName = Annotated[str, AfterValidator(check_time_zone)]
 Prefix = Annotated[str, AfterValidator(_normalize_prefix)]
@@ -154,7 +166,8 @@ FilePath = Annotated[Path, BeforeValidator(_parse_path)]
 class Section(BaseModel):
     """Base class for configuration sections, which are immutable and reject unknown keys.
 
-    Create default instances with `model_construct`. Validating a default would build its schema at import time.
+    If a section is the default value of a field, create it with `model_construct`. The regular constructor runs
+    validation, which would make pydantic build the section's schema at import time.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
@@ -162,9 +175,9 @@ class Section(BaseModel):
     @field_validator("*", mode="before")
     @classmethod
     def _normalize_value(cls, value: object, info: ValidationInfo) -> object:
-        """Expand shorthand forms, and reject values that YAML parsed as the wrong type.
+        """Expand a field value that is written in shorthand, and reject it if YAML parsed it as the wrong type.
 
-        The validators of a subclass run first, so they can split a string into a list.
+        Validators in subclasses run before this validator, which allows them to split a string into a list first.
         """
         kinds = accepted_types(cast("Hashable", cls.model_fields[info.field_name or ""].annotation))
         if value is None:
@@ -192,8 +205,9 @@ def _is_section(kind: object) -> bool:
 def _to_named_entries(value: Mapping[object, object], annotation: object) -> object:
     """Convert a mapping keyed by name, such as `clusters: {prod: {...}}`, to a tuple of named entries.
 
-    If a key is also a field name, the nested keys resolve the ambiguity. `stores: {s3: {bucket: ...}}` is one unnamed
-    store, while `clusters: {etcd: {store: ...}}` is a cluster named etcd.
+    If a key could be either the name of an entry or the name of a field, its meaning is inferred from the keys nested
+    under it. For example, `stores: {s3: {bucket: ...}}` is one unnamed store, while `clusters: {etcd: {store: ...}}` is
+    a cluster named etcd.
     """
     section = next(filter(_is_section, get_args(annotation)), None)
     keys = set(cast("type[Section]", section).model_fields) if section is not None else set()
@@ -248,12 +262,12 @@ class StoreTypeSection(Section):
         return ""
 
     def url_with_settings(self, url: str, *, include_all: bool) -> str:  # noqa: ARG002 - Used by subclasses.
-        """Add the settings that are needed to reach the store to a URL.
+        """Return the URL with the store's connection settings added to it.
 
-        If `include_all` is true, all other specified settings are added too.
+        If `include_all` is true, all other settings that the user specified are added as well.
         """
         return url
 
     def with_max_timeout(self, limit: timedelta) -> Self:  # noqa: ARG002 - Used by subclasses.
-        """Return settings whose timeout for listings and small objects is at most `limit`."""
+        """Return these settings with the timeout capped at `limit` for list requests and small object requests."""
         return self

@@ -1,7 +1,8 @@
 """Reads the `config:` section of the Helm chart's values.
 
-The chart mounts credentials from Secrets into the operator's pod. Those files do not exist on any other machine, so
-references to them are dropped, and errors name the Secret instead of a missing file.
+The chart mounts Secrets as credential files in the operator's pod. Because these files do not exist outside the pod,
+this module removes references to them from the configuration. If a command needs the credentials, the error message
+refers to the Secret instead of a missing file.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from etcd_dr.errors import ConfigError, StoreMisconfigured
 from etcd_dr.hints import ShellCommand, hint
 
 CHART_SECRETS = "chart_secrets"
-"""The key of ChartSecrets in the validation context."""
+"""The key under which the `ChartSecrets` object is stored in pydantic's validation context."""
 _CHART_NAME = "etcd-dr"
 _MOUNTED_DIRECTORY = "/etc/etcd-dr/"
 _TLS_KEYS = ("cacert", "cert", "key")
@@ -70,7 +71,10 @@ class ChartSecrets:
 
 
 def find_chart_values(document: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Return the chart's values, which may be nested in a parent chart's, or None for a plain configuration file."""
+    """Return the values of the etcd-dr Helm chart, or None if the document is a plain configuration file.
+
+    The values may be at the top level of the document or nested in the values of a parent chart.
+    """
     if "clusters" in document or "stores" in document:
         return None
     for values in (document, document.get(_CHART_NAME)):
@@ -139,7 +143,10 @@ def _exists(path: str) -> bool:
 
 
 def _pod_variables(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield the pod's variables that have a literal value. The chart accepts a list or a mapping."""
+    """Yield the name and value of each environment variable that the Helm values set to a literal string.
+
+    The chart accepts the variables as either a list or a mapping.
+    """
     for variables in (values.get("env"), values.get("extraEnv")):
         if isinstance(variables, list):
             pairs = [(_mapping(entry).get("name"), _mapping(entry).get("value")) for entry in variables]

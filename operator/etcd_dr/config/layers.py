@@ -6,13 +6,16 @@ The sources, from highest to lowest precedence, are:
 2. `ETCD_DR_STORE` and `ETCD_DR_CLUSTER`.
 3. The configuration file with its `ETCD_DR_*` overrides.
 4. etcdctl's environment variables. They apply only if no connection is configured, because a leftover
-   `ETCDCTL_ENDPOINTS` must never redirect a configured cluster. Flags override them individually, as in etcdctl.
+   `ETCDCTL_ENDPOINTS` must never replace the endpoints of a configured cluster. As in etcdctl, each flag overrides only
+   the corresponding variable.
 
-A specified StatefulSet is treated as a separate cluster, because the file's only cluster may be the Kubernetes cluster
-that hosts it. The exceptions are a configured cluster that uses the same StatefulSet, and a cluster without nodes that
-`--cluster` selects. etcdctl's variables never apply to a StatefulSet.
+If the user specifies a StatefulSet, the clusters in the configuration file are normally ignored, because the file may
+describe the Kubernetes cluster that hosts the StatefulSet. A configured cluster is still used in two cases: it refers
+to the same StatefulSet, or the user selects it with `--cluster` and it has no configured nodes. etcdctl's variables
+never apply to a StatefulSet.
 
-The target includes notes for the user about settings that were ignored or that may belong to another cluster.
+The resulting `Target` includes notes for the user about settings that were ignored or that may belong to another
+cluster.
 """
 
 from __future__ import annotations
@@ -60,7 +63,10 @@ _BOOLEANS = {"1": True, "t": True, "true": True, "0": False, "f": False, "false"
 _Section = TypeVar("_Section", bound=BaseModel)
 SpecifiedOptions = Mapping[str, Any]
 Layer = Mapping[str, Any]
-"""The connection settings from one source, keyed by the names that flags and etcdctl's variables share."""
+"""The connection settings from one source, such as command-line flags or etcdctl's environment variables.
+
+All sources use the same key for the same setting.
+"""
 ETCDCTL_FIELDS = ("endpoints", "cacert", "cert", "key", "insecure_skip_tls_verify", "dial_timeout", "command_timeout")
 DISCOVERY_FIELDS = ("discovery_srv", "discovery_srv_name", "insecure_discovery")
 _SECTION_KEYS = ("cacert", "cert", "key", "insecure_skip_tls_verify", "dial_timeout", "username", "password_file")
@@ -74,7 +80,7 @@ _PODS_OPTIONS = {"statefulset": "statefulset", "pods_kubeconfig": "kubeconfig", 
 
 
 def resolve_target(config: Config | None, options: SpecifiedOptions, environment: Mapping[str, str]) -> Target:
-    """Return the cluster's settings.
+    """Merge the configuration file, flags and environment into the settings of the selected cluster.
 
     Raises UsageError for invalid flags, and ConfigError for other invalid settings.
     """
@@ -133,9 +139,10 @@ def _read_pods_variables(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _select_cluster(config: Config, name: str | None, *, may_be_unknown: bool) -> Target:
-    """Return the named or only cluster.
+    """Return the settings of the cluster called `name`, or of the only configured cluster if `name` is None.
 
-    If `may_be_unknown` is set, an unknown cluster gets just the global settings.
+    If the cluster is not in the configuration and `may_be_unknown` is true, the result contains only the global
+    settings.
     """
     names = [cluster.name for cluster in config.clusters]
     if name is None and len(names) > 1:
@@ -194,9 +201,9 @@ def _build_base_target(config: Config, *, name: str | None, store: StoreSection 
 
 
 def _shared_fields(section: Config | ClusterSection) -> dict[str, Any]:
-    """Return the section's values for the `Target` fields that have the same names.
+    """Return the fields of a configuration section that also exist in `Target`, as a dictionary.
 
-    To pass on a new configuration section, add a field with its name to `Target`.
+    To make a new configuration section available to commands, add a field with the same name to `Target`.
     """
     names = {field.name for field in fields(Target)} - {"name", "store"}
     return {name: getattr(section, name) for name in type(section).model_fields if name in names}
@@ -343,7 +350,8 @@ def _with_etcdctl_settings(target: Target, flags: Layer, environment: Mapping[st
     inherited = [name for name in (*ETCDCTL_FIELDS, "username") if name in variables and name not in flags]
     if flags.get("endpoints") and variables.get("endpoints", flags["endpoints"]) != flags["endpoints"] and inherited:
         notes.append(
-            f"--endpoints overrides ETCDCTL_ENDPOINTS, but these environment variables still apply: {_format_variable_names(inherited)}"
+            "--endpoints overrides ETCDCTL_ENDPOINTS, but these environment variables still apply: "
+            f"{_format_variable_names(inherited)}"
         )
     if unknown := [name for name in sorted(environment) if _UNSUPPORTED_VARIABLE.fullmatch(name)]:
         notes.append(
@@ -359,7 +367,7 @@ def _with_etcdctl_settings(target: Target, flags: Layer, environment: Mapping[st
 def _with_flag_overrides(
     target: Target, flags: Layer, environment: Mapping[str, str], *, by_command_line: bool
 ) -> Target:
-    """Apply the flags to the configured connection, ignoring etcdctl's variables."""
+    """Override the configured connection settings with flags, ignoring etcdctl's environment variables."""
     configured = target.etcd
     target = _with_etcd(target, flags, UsageError("", subject="the command line"))
     etcd = target.etcd
@@ -377,7 +385,8 @@ def _with_flag_overrides(
         if etcd is not None:
             route = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through the StatefulSet"
         notes.append(
-            f"connecting to the cluster {route}; ignoring {_format_variable_names(ignored)} because {source} takes precedence"
+            f"connecting to the cluster {route}; ignoring {_format_variable_names(ignored)} because {source} takes "
+            "precedence"
         )
     if (
         configured is not None
@@ -470,7 +479,11 @@ def _validate_section(
 
 
 def _with_timeout(section: _Section, key: str, layer: Layer) -> _Section:
-    """Update the timeout `key` to at least the dial timeout, because a request may have to connect first."""
+    """Return the section with its timeout field `key` updated from the settings in `layer`.
+
+    If `layer` sets a dial timeout, the new timeout is at least that long, because a request may have to open a
+    connection first.
+    """
     if "command_timeout" not in layer and "dial_timeout" not in layer:
         return section
     timeout = layer.get("command_timeout", getattr(section, key))
@@ -518,7 +531,11 @@ def _with_store(
 
 
 def _with_credentials_check(target: Target, config: Config | None, environment: Mapping[str, str]) -> Target:
-    """Return the target with an error for its store if the credentials exist only in the chart's Secret."""
+    """Check that credentials for the S3 store are available on this machine, and return the target.
+
+    If the credentials exist only in the Helm chart's Secret, the returned target contains an error that prevents the
+    store from being opened.
+    """
     secrets = target.chart_secrets
     store = target.store
     if config is None or secrets is None or not secrets.store_secret or store not in config.stores:
@@ -597,10 +614,11 @@ def resolve_encryption(config: Config | None, options: SpecifiedOptions) -> Encr
 
 
 def _override_encryption(section: EncryptionSection, options: SpecifiedOptions) -> EncryptionSection:
-    """Apply the encryption options from the command line.
+    """Return the encryption settings with the command-line options applied.
 
-    Recipients replace the configured recipients, while identities are added to the configured identities. If an
-    identity is specified, configured identity files that do not exist on this machine are dropped.
+    Recipients (public keys) on the command line replace the configured recipients. Identities (private keys) on the
+    command line are added to the configured identities. If the command line specifies an identity, configured identity
+    files that do not exist on this machine are ignored.
     """
     recipients = tuple(options.get("recipient", ()))
     files = tuple(options.get("recipients_file", ()))

@@ -1,11 +1,11 @@
-"""Loads the configuration file, applies environment overrides and validates the result.
+"""Loads the configuration file, applies overrides from environment variables and validates the result.
 
-An override names a field by its path, as in `ETCD_DR_LOG__LEVEL=debug` or
-`ETCD_DR_CLUSTERS__PROD__ETCD__CACERT=/pki/ca.crt`. A list entry is addressed by its index or by its name, with `-` and
+The name of each variable contains the path of the field to override, as in `ETCD_DR_LOG__LEVEL=debug` or
+`ETCD_DR_CLUSTERS__PROD__ETCD__CACERT=/pki/ca.crt`. A list entry is identified by its index or by its name, with `-` and
 `.` replaced by `_`. Values are parsed as YAML.
 
-Unknown `ETCD_DR_*` variables are rejected as typos, except for those that Kubernetes injects for a Service named
-etcd-dr, such as `ETCD_DR_SERVICE_HOST`.
+Unknown `ETCD_DR_*` variables are rejected because they are probably typos. The exceptions are the variables that
+Kubernetes injects for a Service named etcd-dr, such as `ETCD_DR_SERVICE_HOST`.
 """
 
 from __future__ import annotations
@@ -54,9 +54,10 @@ def load_config(path: Path, environment: Mapping[str, str]) -> Config:
 
 
 def parse_config(text: str, environment: Mapping[str, str], *, subject: str, directory: Path | None = None) -> Config:
-    """Parse a configuration and apply the environment overrides. Raises ConfigError.
+    """Parse the text of a configuration file and apply overrides from environment variables.
 
-    `subject` identifies the source in errors. Relative paths are resolved against `directory`.
+    `subject` is the name used for the configuration in error messages. Relative paths are resolved against `directory`.
+    Raises ConfigError if the configuration is invalid.
     """
     try:
         document = read_yaml(text) or {}
@@ -83,7 +84,11 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
 
 
 def _describe_errors(errors: Sequence[str]) -> str:
-    """Return one line for all errors. Several errors are numbered, because an error can contain a semicolon."""
+    """Combine validation errors into a single-line message.
+
+    Multiple errors are separated by semicolons. They are also numbered, because an error message can itself contain a
+    semicolon.
+    """
     if len(errors) == 1:
         return f"invalid configuration: {errors[0]}"
     numbered = "; ".join(f"[{number}] {error}" for number, error in enumerate(errors, start=1))
@@ -91,9 +96,10 @@ def _describe_errors(errors: Sequence[str]) -> str:
 
 
 def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) -> list[str]:
-    """Override `document` in place, and return the names of the applied variables.
+    """Apply overrides from environment variables to `document`, modifying it in place.
 
-    Raises ConfigError for unknown keys.
+    Returns the names of the variables that were applied. Raises ConfigError if a variable refers to an unknown
+    configuration key.
     """
     overrides = []
     for name in sorted(environment, key=lambda name: [int(part) if part.isdigit() else 0 for part in name.split("__")]):

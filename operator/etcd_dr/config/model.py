@@ -1,7 +1,9 @@
 """The top-level model of `etcd-dr.yaml` and the sections that apply to all clusters.
 
-The class and field docstrings are published in docs/reference/configuration.md. Backups and monitoring never wait for
-the Kubernetes API, leases, notification receivers or the status page.
+The class and field docstrings are published in docs/reference/configuration.md.
+
+Several sections configure optional features: Kubernetes API access, leader election, notifications and the status page.
+Backups and monitoring never wait for any of these features.
 """
 
 from __future__ import annotations
@@ -23,7 +25,10 @@ from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.signatures import Signer
 
 NAMESPACE_PATTERN = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
-"""A namespace name (an RFC 1123 label). Other characters could alter the path of an API request."""
+"""Matches a valid Kubernetes namespace name (an RFC 1123 label).
+
+Names are validated because special characters could alter the URL path of an API request.
+"""
 RUNBOOKS = "https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks"
 _HEADER = re.compile(r"[A-Za-z0-9-]{1,64}", re.ASCII)
 _BASE_PATH = re.compile(r"(/[A-Za-z0-9._~-]+)*", re.ASCII)
@@ -55,11 +60,15 @@ class LeaseSection(Section):
 
     @model_validator(mode="after")
     def _check_timing(self) -> Self:
-        """Check that a leader stops before its lease expires, allowing time for in-flight requests."""
+        """Check that the configured timeouts make a leader step down before its Lease expires.
+
+        The check includes a margin for API requests that are still in progress.
+        """
         last_write = self.renew_deadline + 2 * self.request_timeout
         if last_write >= self.duration:
             raise ValueError(
-                f"renew_deadline + 2 * request_timeout ({format_config_duration(last_write)}) must be shorter than duration "
+                f"renew_deadline + 2 * request_timeout ({format_config_duration(last_write)}) must be shorter than "
+                "duration "
                 f"({format_config_duration(self.duration)}), or two replicas could be leaders at the same time"
             )
         if 2 * self.retry_period > self.renew_deadline:
@@ -403,8 +412,9 @@ class Config(Section):
         return self
 
     def store_of(self, cluster: ClusterSection) -> StoreSection:
-        """Return the store for a cluster's snapshots, or for the verification results of its external backups.
+        """Return the settings of the store that etcd-dr writes to for a cluster.
 
+        The store contains the cluster's snapshots or, if another tool takes the backups, their verification results.
         Raises ValueError if the store is not specified and cannot be inferred.
         """
         if cluster.store:
@@ -427,7 +437,11 @@ class Config(Section):
         )
 
     def store(self, name: str) -> StoreSection:
-        """Return the named store. Validation guarantees that every store that a cluster refers to exists."""
+        """Return the settings of the store with the given name.
+
+        The lookup cannot fail for a store that a cluster refers to, because these references are checked during
+        validation.
+        """
         return next(store for store in self.stores if store.name == name)
 
 

@@ -1,9 +1,10 @@
 """Formats configuration errors and suggests corrections.
 
-- If a scalar appears in place of a section (`schedule: hourly`), the suggestion shows the section with the first field
-  that accepts the value. The guess is never applied automatically, because a setting such as `retention: 7d` determines
-  which snapshots are deleted.
-- An unknown key is checked for misspellings, names used by other tools and wrong nesting.
+- If the user writes a scalar where a section is expected (`schedule: hourly`), the error suggests assigning the value
+  to the first field of the section that accepts it. The suggestion is never applied automatically, because
+  misinterpreting a setting such as `retention: 7d` could delete snapshots.
+- If a key is unknown, this module checks whether it is misspelled, comes from another tool, or is nested at the wrong
+  level.
 - Messages never include a value that may be a secret.
 """
 
@@ -26,7 +27,10 @@ from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.validation_messages import MISSING, NOT_A_MAPPING, UNKNOWN_KEY, describe_validation_errors
 
 _MAX_SHOWN_VALUE_LENGTH = 60
-"""The maximum length of a value in an error message. Longer values could be keys or tokens."""
+"""The maximum length of a configuration value that is shown in an error message.
+
+Longer values are hidden because they could be private keys or tokens.
+"""
 _EXAMPLES = {
     "cron": "daily",
     "endpoints": ["https://10.0.0.1:2379"],
@@ -129,7 +133,10 @@ def _suggest_key(parts: Sequence[str], missing: Sequence[str]) -> str:
 
 
 def _section_at(path: Sequence[str]) -> tuple[type[BaseModel] | None, bool]:
-    """Return the section type at a key path and whether it is optional, or (None, False) if there is no section."""
+    """Return the model class of the section at a key path, and whether that section is optional.
+
+    Returns (None, False) if the path does not refer to a section.
+    """
     section: type[BaseModel] = Config
     is_optional = False
     for part in path:
@@ -176,7 +183,10 @@ def _suggest_section(section: type[BaseModel], key: str, value: object, *, is_op
     if hints and not isinstance(value, bool):
         return hints[0]
     name = next(iter(required or fields))
-    return f"for example, {key_prefix}{_format_section(section, name, _EXAMPLES.get(name, '…'), is_complete=len(required) < 2)}"
+    return (
+        "for example, "
+        f"{key_prefix}{_format_section(section, name, _EXAMPLES.get(name, '…'), is_complete=len(required) < 2)}"
+    )
 
 
 def _validation_errors(section: type[BaseModel], name: str, value: object) -> list[tuple[str, str]]:
@@ -197,9 +207,10 @@ def _corrections(section: type[BaseModel], name: str, value: object) -> list[str
 
 
 def _is_likely_field(section: type[BaseModel], name: str, value: object) -> bool:
-    """Return whether the user probably intended the value for this field, given that the field accepts it.
+    """Return whether the user probably meant to assign `value` to the field `name`.
 
-    An optional free-text field is not a likely match, because it accepts any string. A path must contain a slash.
+    The value must already be valid for the field. Optional free-text fields are ruled out, because they accept any
+    string. An optional path field is considered likely only if the value contains a slash.
     """
     field = section.model_fields[name]
     if field.is_required() or not isinstance(value, str):
@@ -211,7 +222,10 @@ def _is_likely_field(section: type[BaseModel], name: str, value: object) -> bool
 
 
 def _format_section(section: type[BaseModel], name: str, value: object, *, is_complete: bool) -> str:
-    """Format a section that sets one field as inline YAML, redacting the value if it may be a secret."""
+    """Return inline YAML for a section in which the field `name` is set to `value`.
+
+    The value is redacted if it may be a secret.
+    """
     is_disabled_by_default = "enabled" in section.model_fields and section.model_fields["enabled"].default is False
     settings = {"enabled": True, name: value} if is_disabled_by_default and name != "enabled" else {name: value}
     text = _dump_inline(settings)

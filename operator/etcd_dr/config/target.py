@@ -1,7 +1,9 @@
 """The resolved settings of the cluster that a command operates on.
 
-Each connection is optional, because `snapshot list` needs no etcd and `members` needs no store. If a setting is
-missing, its `require_*` method raises a ConfigError that explains how to specify it.
+The etcd settings and the store settings are both optional, because some commands need only one of them. For example,
+`snapshot list` does not connect to etcd, and `members` does not use the store. A command that needs a setting calls the
+corresponding `require_*` method. If the setting is missing, the method raises a ConfigError that explains how to
+specify it.
 """
 
 from __future__ import annotations
@@ -55,8 +57,9 @@ class SrvDiscovery(NamedTuple):
 class Target:
     """A cluster, its store and its settings, merged from the configuration file, flags and environment.
 
-    Fields are copied from `Config` and `ClusterSection` by name. If `name` is None, the cluster name can be inferred
-    from the store. `password` is a secret that must stay in memory.
+    Fields are copied from the fields with the same names in `Config` and `ClusterSection`. If `name` is None, the
+    cluster name can be inferred from the contents of the store. `password` is a secret and must never be printed or
+    written to disk.
     """
 
     name: str | None = None
@@ -67,7 +70,10 @@ class Target:
     password: str | None = field(default=None, repr=False)
     store: StoreSection | None = None
     store_doubt: StoreMisconfigured | None = None
-    """Why the store must not be opened: its name is ambiguous, or its credentials exist only in a Secret."""
+    """The error to raise if a command tries to open the store.
+
+    It is set if the store name is ambiguous, or if the store's credentials exist only in a Kubernetes Secret.
+    """
     watch: WatchSection | None = None
     """The settings for external backups. If they are set, etcd-dr takes no snapshots of this cluster."""
     watched_store: StoreSection | None = None
@@ -75,7 +81,7 @@ class Target:
     folder_of: tuple[StoreSection, str] | None = None
     """The parent store and the cluster name, if the path of `store` looks like a cluster's folder.
 
-    This is ignored if `store` contains clusters itself.
+    This field is ignored if `store` turns out to contain its own cluster folders.
     """
     notes: tuple[str, ...] = ()
     etcd_notes: tuple[str, ...] = ()
@@ -93,13 +99,16 @@ class Target:
     labels: Mapping[str, str] = field(default_factory=dict)
     control_plane: ControlPlaneSection | None = None
     ssh: SshSection | None = None
-    """The ssh settings from flags, for nodes that no `control_plane` describes."""
+    """The SSH settings from command-line flags. They apply to nodes that are not listed in `control_plane`."""
     ssh_nodes: tuple[NodeSection, ...] = ()
-    """The nodes from --ssh-node, if there is no `control_plane`. The name is empty unless the flag specifies one."""
+    """The nodes specified with `--ssh-node`, which are used if `control_plane` is not configured.
+
+    A node's name is empty unless the flag includes a name.
+    """
     local_setup: NodeSetup | None = None
-    """How this machine runs etcd, if it was detected to be one of the nodes."""
+    """The etcd setup on this machine, if the machine was detected to be one of the cluster's nodes."""
     chart_secrets: ChartSecrets | None = None
-    """Set if the configuration was read from Helm values."""
+    """The sources of the operator pod's credentials, if the configuration was read from Helm values."""
     etcd_error: ConfigError | None = None
     """The reason why `etcd` is None although the configuration specifies endpoints."""
     encryption: EncryptionSection = field(default_factory=EncryptionSection.model_construct)
@@ -122,9 +131,10 @@ class Target:
 
     @property
     def effective_name(self) -> str:
-        """The cluster name, or a default if no name is set.
+        """The cluster name, or a default name if none is set.
 
-        The default for a StatefulSet is derived from its name, so that two StatefulSets do not share recovery journals.
+        If etcd runs in a StatefulSet, the default is derived from the name of the StatefulSet. This keeps the recovery
+        journals of different StatefulSets separate.
         """
         pods = self.control_plane.active_pods if self.control_plane is not None else None
         statefulset_name = pods.statefulset.replace("/", ".")[:63].rstrip(".-") if pods is not None else None
@@ -140,7 +150,7 @@ class Target:
 
     @property
     def lacks_client_certificate(self) -> bool:
-        """Whether etcd needs TLS files that Helm values provide only inside the operator's pod."""
+        """Whether connecting to etcd requires TLS files that the Helm chart mounts only in the operator's pod."""
         if self.chart_secrets is None or not self.chart_secrets.etcd_source or self.etcd is None:
             return False
         uses_tls = any(endpoint.startswith("https:") for endpoint in self.etcd.endpoints)
@@ -148,7 +158,7 @@ class Target:
 
     @property
     def server(self) -> DistributionServer | None:
-        """The k3s, RKE2 or k0s server that the configured unit or paths belong to, or None."""
+        """The k3s, RKE2 or k0s server detected from the configured systemd unit or file paths, or None."""
         control_plane = self.control_plane
         if (
             control_plane is not None

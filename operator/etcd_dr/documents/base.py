@@ -13,9 +13,12 @@ from etcd_dr.domain.timestamps import format_rfc3339, format_rfc3339_exact
 Timestamp = Annotated[datetime, PlainSerializer(format_rfc3339)]
 """Serialized as an RFC 3339 timestamp in UTC, truncated to the second."""
 ExactTimestamp = Annotated[datetime, PlainSerializer(format_rfc3339_exact)]
-"""Serialized as an RFC 3339 timestamp in UTC, with fractional seconds if it has any."""
+"""A datetime that is serialized as an RFC 3339 timestamp in UTC, including any fractional seconds."""
 Number = int | float
-"""A number that keeps its type. A `float` field would serialize the integer 5 as 5.0."""
+"""An integer or a float that is serialized without conversion.
+
+A plain `float` field would serialize the integer 5 as 5.0.
+"""
 Seconds = Annotated[Number, PlainSerializer(lambda seconds: round(seconds, 3))]
 Duration = Annotated[timedelta, PlainSerializer(lambda duration: round(duration.total_seconds(), 3))]
 EtcdId = Annotated[int, PlainSerializer(format_etcd_id)]

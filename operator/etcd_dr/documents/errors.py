@@ -1,4 +1,7 @@
-"""The JSON form of a command's error. It is a TypedDict, so that commands can report errors without pydantic."""
+"""The JSON output of a command that fails.
+
+The document is a TypedDict, so that commands can report errors without importing pydantic.
+"""
 
 from __future__ import annotations
 

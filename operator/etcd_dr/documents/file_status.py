@@ -1,6 +1,7 @@
 """The JSON output of `etcd-dr snapshot status`.
 
-These documents are TypedDicts, because importing pydantic would make the command miss its speed target for plain files.
+These documents are TypedDicts instead of pydantic models, because the command must inspect plain database files quickly
+and pydantic is slow to import.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The payload of generic webhooks (docs/reference/webhook-payload.md). Keys may be added but must not change."""
+"""The JSON payload that is sent to generic webhooks. See docs/reference/webhook-payload.md.
+
+New keys may be added to the payload, but existing keys must not change.
+"""
 
 from __future__ import annotations
 

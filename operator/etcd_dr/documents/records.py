@@ -1,7 +1,8 @@
-"""JSON documents for the records that are stored with a snapshot: its manifest, verification results and pin.
+"""JSON documents for the records stored with a snapshot: its manifest, verification results and pin.
 
-The documents repeat the fields of the stored records, so that a new stored field does not become public by accident.
-Timestamps and durations appear as they are stored, without rounding or conversion to UTC.
+Each document declares its own fields instead of reusing the stored record's model, so that a field added to a record
+does not accidentally appear in the public JSON. Timestamps and durations appear as they are stored, without rounding or
+conversion to UTC.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""JSON output of the `recover` and `restore` commands. `recover plan` prints the `Plan` model instead."""
+"""The JSON output of the `recover` and `restore` commands.
+
+`recover plan` has no document in this module, because it prints the `Plan` model directly.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +97,7 @@ class OwningControllerDocument(JsonDocument):
 
 
 class DataHistoryDocument(JsonDocument):
-    """One of several divergent data histories, and the members that share it."""
+    """A group of members that have the same data history, in a cluster whose members have diverged."""
 
     cluster_id: EtcdId | None
     members: tuple[str, ...]

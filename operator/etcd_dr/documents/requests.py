@@ -1,7 +1,8 @@
 """The result fields in the status of the EtcdSnapshot and EtcdDrill custom resources.
 
-Every result field defaults to None, so a default instance is a merge patch that removes a previous result. A merge
-patch replaces lists verbatim, so list items omit their empty fields instead.
+The status is updated with a JSON merge patch, in which a null value deletes a field. Every result field defaults to
+None, so applying a default instance clears the previous result. Inside lists, empty fields are omitted instead of set
+to null, because a merge patch copies lists verbatim.
 """
 
 from __future__ import annotations

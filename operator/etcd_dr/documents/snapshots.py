@@ -24,7 +24,10 @@ class SignatureDocument(JsonDocument):
 
 
 class SnapshotDocument(JsonDocument):
-    """A snapshot's summary. Building this document does not parse the manifest, so long lists stay fast."""
+    """A summary of one snapshot.
+
+    The summary is built without parsing the snapshot's manifest, so that listing many snapshots is fast.
+    """
 
     id: str
     cluster: str

@@ -1,7 +1,7 @@
-"""The etcd users in a database.
+"""The user accounts that are stored in an etcd database.
 
-A manifest records only user names and the result of a login test. Passwords and their hashes never appear in manifests
-or messages.
+A snapshot manifest records only the user names and whether the configured credentials match one of the accounts.
+Passwords and their hashes never appear in manifests or messages.
 """
 
 from __future__ import annotations
@@ -14,9 +14,12 @@ from etcd_dr.domain.protobuf import encode_field, parse_protobuf
 from etcd_dr.domain.records import StoredRecord
 
 BCRYPT_HASH_BYTES = 60
-"""The size of a bcrypt hash. Because the size is fixed, a hash can be replaced without moving any pages."""
+"""The size of a bcrypt password hash.
+
+Because the size is fixed, a hash can be overwritten in the database file without moving any pages.
+"""
 MAX_USER_NAMES = 20
-"""The maximum number of user names in a manifest. etcd may have thousands of users."""
+"""The maximum number of user names to record in a manifest, because etcd may have thousands of users."""
 # Field numbers of authpb.User (api/authpb/auth.proto).
 _NAME = 1
 _PASSWORD = 2
@@ -48,7 +51,8 @@ class KnownUsers(StoredRecord):
 class StoredUser:
     """A user in etcd's `authUsers` bucket.
 
-    `password_hash` is empty if the user has no password. Otherwise, `offset` is the byte offset of the hash.
+    If the user has a password, `offset` is the byte offset at which `password_hash` is stored. If the user has no
+    password, `password_hash` is empty.
     """
 
     name: str

@@ -45,7 +45,7 @@ _ONE_DAY = timedelta(days=1)
 FIRST_ETCD_RELEASE = datetime(2013, 7, 28, tzinfo=UTC)
 """The date of the first etcd release. No snapshot can be older."""
 MAX_DATE_ERROR = timedelta(hours=26)
-"""The maximum error of a date that has no time of day and no time zone."""
+"""The maximum difference between a backup's actual time and a date that has no time of day or time zone."""
 
 _ESCAPE = re.compile(r"%([2-7][0-9A-Fa-f])")
 _SEPARATOR_REPLACEMENTS = str.maketrans(
@@ -71,7 +71,7 @@ ZONE_OFFSET_HOURS = {"Z": 0, "UTC": 0, "GMT": 0, "CET": 1, "CEST": 2, "EET": 2, 
     "PST": -8,
     "PDT": -7,
 }
-"""UTC offsets in hours. CST and IST are omitted because they are ambiguous."""
+"""Maps time zone abbreviations to UTC offsets in hours. CST and IST are omitted as ambiguous."""
 _DATE = re.compile(
     r"(?<!\d)(?P<year>20\d\d)(?P<mark>[-_.: ]?)(?P<month>\d\d|(?<=\D)\d)(?P=mark)(?P<day>\d\d|(?<=\D)\d(?!\d))"
     r"(?:(?P<between>[ _.,@-]{0,3}(?:T|at[ _-])?[_-]?)(?P<hour>\d\d|\d(?=[:._-]\d\d))"
@@ -81,7 +81,10 @@ _DATE = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 _FLAGS = re.ASCII | re.IGNORECASE
-"""The flags for the patterns below, which are rarely needed and therefore compiled on first use."""
+"""The regular expression flags for the patterns below.
+
+The patterns are compiled on first use because they are rarely needed.
+"""
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 GERMAN_MONTHS = {"mär": "mar", "mai": "may", "okt": "oct", "dez": "dec"}
 _MONTH = (
@@ -113,11 +116,11 @@ _WEEKDAY = (
 )
 _PART_OF_DATE = rf"(?:[a-z]+=|[ymdh])?(\d[\d_-]*|\d\d?\.\d\d?\.20\d\d)|({_MONTH})"
 _ETCD_FOLDERS = ("member", "snap")
-"""The folders that etcd creates between a member's data directory and its database file."""
+"""The folders in the path from a member's data directory to its database file."""
 _MAX_DATED_FOLDERS = 2
 """The number of parent folders whose names are searched for a complete date."""
 _MAX_DATE_PART_FOLDERS = 4
-"""The number of parent folders that can form a date together, as in year/month/day/hour."""
+"""The maximum number of nested folders whose names are combined into a date, as in year/month/day/hour."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +147,7 @@ class PartialDate:
     interpretations: tuple[tuple[int | None, int | None, int | None, int | None], ...]
 
     def matches(self, timestamp: datetime) -> bool:
-        """Return whether `timestamp` matches one of the interpretations in any time zone."""
+        """Return whether `timestamp` matches a possible interpretation of this date in at least one time zone."""
         days = [timestamp + timedelta(hours=hours) for hours in (-12, 0, 14)]
         local_dates = [(day.year, day.month, day.day, day.weekday()) for day in days]
         return any(
@@ -155,7 +158,10 @@ class PartialDate:
 
 
 def normalize_file_name(name: str) -> str:
-    """Undo the changes that browsers and file systems make to a name, such as `%3A` for `:` or an appended ` (1)`."""
+    """Undo the changes that browsers and file systems make to a file name.
+
+    For example, `%3A` is converted back to `:`, and a suffix such as ` (1)` is removed.
+    """
     unescaped = _ESCAPE.sub(lambda match: chr(int(match[1], 16)), name).translate(_SEPARATOR_REPLACEMENTS)
     return _COPY_MARKER.sub("", unescaped)
 
@@ -170,11 +176,13 @@ def time_in_name(name: str) -> NameTimestamp | None:
 
 
 def infer_utc_offsets(files: Sequence[tuple[datetime, datetime]]) -> list[timedelta]:
-    """Infer the UTC offset of the time in each file's name, or zero if it cannot be determined.
+    """Infer the UTC offset of the timestamp in each file name by comparing it with the modification time.
 
-    `files` is one backup series in chronological order. Each item is the time in the name, read as UTC, and the
-    modification time. An offset is accepted if two neighboring files agree on it. Files that were copied together do
-    not agree, because their modification times are close while the times in their names are far apart.
+    `files` lists one series of backups in chronological order. Each item contains the timestamp from the name,
+    interpreted as UTC, and the file's modification time. If an offset cannot be determined, it is returned as zero.
+
+    An offset is accepted if two neighboring files yield the same value. This rules out files that were copied at the
+    same time, because their modification times are close together while the timestamps in their names are far apart.
     """
     offsets = [_offset_between(named_at, modified_at) for named_at, modified_at in files]
     steady = [
@@ -196,7 +204,11 @@ def infer_utc_offsets(files: Sequence[tuple[datetime, datetime]]) -> list[timede
 
 
 def _offset_between(named_at: datetime, modified_at: datetime) -> timedelta | None:
-    """Return the UTC offset that places `named_at` shortly before `modified_at`, or None if no time zone does."""
+    """Infer a UTC offset from the local time in a file's name and the file's modification time.
+
+    The offset is chosen so that `named_at` falls shortly before `modified_at`. Returns None if no time zone has such an
+    offset.
+    """
     ahead = named_at - modified_at
     offset = next((candidate for candidate in _UTC_OFFSETS if candidate >= ahead - _SKEW_TOLERANCE), None)
     return offset if offset is not None and offset - ahead <= _MAX_WRITE_DELAY else None
@@ -205,10 +217,10 @@ def _offset_between(named_at: datetime, modified_at: datetime) -> timedelta | No
 def _neighbor_offset(
     files: Sequence[tuple[datetime, datetime]], offsets: Sequence[timedelta | None], index: int, *, step: int
 ) -> timedelta | None:
-    """Return the UTC offset of the nearest file in the direction of `step`, or None if it is unknown.
+    """Return the UTC offset of the previous or next file, depending on `step`, or None if it is unknown.
 
-    Files with nearly the same time in their names are skipped, because they would also agree if they were copied
-    together.
+    A neighbor is skipped if its name has nearly the same timestamp as the file at `index`. Such a neighbor cannot
+    confirm an offset, because both files would yield the same wrong offset if they had been copied at the same time.
     """
     others = range(index + step, len(files) if step > 0 else -1, step)
     return next(
@@ -217,11 +229,11 @@ def _neighbor_offset(
 
 
 def infer_utc_offsets_from_dates(files: Sequence[tuple[datetime, datetime]]) -> list[timedelta]:
-    """Infer the UTC offset of each file in a series whose names contain only a date.
+    """Infer the UTC offset of each file in a backup series whose file names contain a date but no time.
 
-    West of Greenwich, an evening backup is written on the next day in UTC. A late modification time is attributed to
-    the time zone only if a neighboring day also has a plausible modification time, and the two files were not written
-    together.
+    In time zones behind UTC, the modification time of an evening backup can fall on the day after the date in its name.
+    A file that was copied later can show the same difference. The difference is therefore treated as a UTC offset only
+    if the previous or next backup also has a plausible modification time and was written at a different time.
     """
     last_modified = {
         day: max(modified_at for _, modified_at in day_files) for day, day_files in groupby(files, key=itemgetter(0))
@@ -247,7 +259,10 @@ def _may_be_same_local_day(day: datetime, modified_at: datetime) -> bool:
 
 
 def series_key(name: str) -> str:
-    """Return a key that all names in a backup series share, by masking numbers, months and weekdays."""
+    """Return the file name with its numbers, month names and weekday names replaced by a placeholder.
+
+    All files in the same backup series produce the same result, so it can be used to group them.
+    """
     return re.sub(rf"\d+|(?<![a-z]){_MONTH}|{_WEEKDAY}", "0", name, flags=_FLAGS)
 
 
@@ -304,7 +319,10 @@ def _join_date_folders(parents: Sequence[str]) -> str:
 
 
 def _normalize_dates(name: str) -> str:
-    """Rewrite the unambiguous dates in a name as year-month-day, and mask hexadecimal IDs."""
+    """Convert the unambiguous dates in a file name to year-month-day format.
+
+    Hexadecimal IDs are masked so that they are not mistaken for timestamps.
+    """
     text = _IDENTIFIER.sub("#", normalize_file_name(name))
     if any(month in text.lower() for month in (*MONTHS, *GERMAN_MONTHS)):
         for pattern in (_YEAR_THEN_MONTH_NAME, _MONTH_NAME_THEN_YEAR):
@@ -395,7 +413,7 @@ class ParsedBackupName:
     """The platform to record in the manifest."""
     taken_at: datetime | None = None
     assumption: str = ""
-    """A description of the guess that `taken_at` depends on. Empty if the time is exact."""
+    """The assumption that was made to determine `taken_at`, or an empty string if the time is exact."""
     is_approximate: bool = False
     """Whether `taken_at` is only a date or comes from a folder name."""
     partial_date: PartialDate | None = None
@@ -499,7 +517,7 @@ _NamingSchemes = tuple[tuple[str, Callable[[re.Match[str]], ParsedBackupName] | 
 _FOLDER_SCHEMES: _NamingSchemes = (
     (rf"{_RFC_3339}-\d{{6}}/etcd\.backup{_LAYER_EXTENSIONS}", partial(_parse_rfc3339_name, platform="kops")),
 )
-"""The naming schemes that include the parent folder."""
+"""The backup naming schemes that match on the name of the parent folder as well as the file name."""
 
 _FILE_SCHEMES: _NamingSchemes = (
     (

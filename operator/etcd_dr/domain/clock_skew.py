@@ -1,8 +1,8 @@
 """Computes and formats the age of recorded timestamps, allowing for clock skew.
 
-Use these functions instead of subtracting a recorded time from the current time. A timestamp up to `MAX_CLOCK_SKEW` in
-the future counts as the present. A later timestamp means that a clock is wrong, so its age and any figure based on it
-are unknown.
+Use these functions instead of subtracting a recorded time from the current time. A timestamp that is at most
+`MAX_CLOCK_SKEW` in the future is treated as the current time. If a timestamp is further in the future, a clock must be
+wrong. In that case, the age of the timestamp and all values derived from it are treated as unknown.
 """
 
 from __future__ import annotations
@@ -17,10 +17,14 @@ MAX_CLOCK_SKEW = timedelta(minutes=5)
 MAX_SYNCED_CLOCK_SKEW = timedelta(seconds=3)
 """The largest expected difference between NTP-synchronized clocks, including rounding to seconds.
 
-A larger discrepancy means that a clock was stepped. Schedules and timestamps with one-second precision use this limit.
+A larger difference means that one of the clocks has jumped. This tolerance is used for schedules and for timestamps
+that have a precision of one second.
 """
 _MAX_PLAUSIBLE_CLOCK_ERROR = timedelta(days=2)
-"""The largest error that drift or a wrong time zone can explain. A larger error suggests that a clock was never set."""
+"""The largest clock error that could be caused by drift or by a wrong time zone.
+
+A larger error suggests that the clock was never set.
+"""
 CHECK_CLOCKS_HINT = hint(
     "Check the clocks on this machine and on the machine that wrote the record, and correct any clock skew. Run "
     "this command on both machines:",
@@ -37,15 +41,20 @@ def time_since(recorded_at: datetime, *, now: datetime) -> timedelta | None:
 
 
 def correct_for_clock_skew(recorded_at: datetime, *, stored_at: datetime, now: datetime) -> datetime:
-    """Return a record's timestamp, or the store's modification time if the writer's clock was evidently fast.
+    """Return the time at which a record was written, correcting for a writer whose clock was ahead.
 
-    If both times are in the future, the local clock may be slow instead, so the record's timestamp is kept.
+    If `recorded_at` is in the future but the store's modification time `stored_at` is not, the result is `stored_at`.
+    If both times are in the future, `recorded_at` is returned unchanged, because the local clock may be behind.
     """
     return stored_at if is_in_future(recorded_at, now=now) and not is_in_future(stored_at, now=now) else recorded_at
 
 
 def diagnose_clock_skew(recorded_at: datetime, *, oldest_other: datetime | None, now: datetime) -> str:
-    """Describe which clock is probably wrong. If even `oldest_other` is in the future, suspect the local clock."""
+    """Return a message that explains which clock is probably wrong when a snapshot is dated in the future.
+
+    `oldest_other` is the time of the oldest of the other snapshots. If that time is also in the future, the local clock
+    is probably behind.
+    """
     if oldest_other is None or is_in_future(oldest_other, now=now):
         return "this machine's clock is probably slow"
     if recorded_at - now > _MAX_PLAUSIBLE_CLOCK_ERROR:
@@ -64,4 +73,7 @@ def format_table_age(recorded_at: datetime, *, now: datetime) -> str:
 
 
 def describe_future_time(recorded_at: datetime, *, now: datetime) -> str:
-    return f"{format_timestamp(recorded_at)}, {format_duration(recorded_at - now)} ahead of this machine's clock ({format_timestamp(now)})"
+    return (
+        f"{format_timestamp(recorded_at)}, {format_duration(recorded_at - now)} ahead of this machine's clock "
+        f"({format_timestamp(now)})"
+    )

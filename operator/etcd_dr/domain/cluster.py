@@ -12,13 +12,17 @@ DEFAULT_QUOTA_BYTES = 2 << 30
 """etcd's default database size limit (server/embed/config.go). kubeadm and Talos do not override it."""
 MIN_FAULT_TOLERANT_VOTERS = 3
 NEARLY_FULL_RATIO = 0.95
-"""The fraction of the quota at which a database is treated as full, because it is about to raise the NOSPACE alarm."""
+"""The fraction of the storage quota at which a database is treated as full.
+
+At this size, etcd is close to raising the NOSPACE alarm.
+"""
 
 
 def outgrows_default_quota(size_bytes: int, *, snapshot_bytes: int) -> bool:
-    """Return whether replaying changes on a snapshot made the database too large for the default quota.
+    """Return whether replaying changes onto a snapshot made the database too large for etcd's default quota.
 
-    If the snapshot was already that large, the cluster must have a larger quota, so the result is False.
+    Returns False if the snapshot itself was already too large, because the cluster must then have been configured with
+    a larger quota.
     """
     return snapshot_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL_RATIO <= size_bytes
 
@@ -77,7 +81,11 @@ class MemberList:
 
 @dataclass(frozen=True, slots=True)
 class Alarm:
-    """An alarm. `kind` is NOSPACE, CORRUPT or the number of an unknown type (rpc.proto, AlarmType)."""
+    """An etcd alarm.
+
+    `kind` is NOSPACE or CORRUPT. For an unknown alarm type, it is the numeric value of the type (see AlarmType in
+    rpc.proto).
+    """
 
     member_id: int
     kind: str
@@ -106,17 +114,18 @@ class MemberStatus:
     downgrade_to: str | None = None
     """The target minor version, if a downgrade is enabled. Only etcd 3.6 and later report it."""
     via_proxy: bool = False
-    """Whether a gRPC proxy selected the member. The proxy may select another member for the next request."""
+    """Whether the response came through a gRPC proxy, which may send the next request to a different member."""
 
     @property
     def is_leader(self) -> bool:
         return self.leader_id == self.member_id and self.leader_id != 0
 
     def revision_lag(self, other: MemberStatus) -> int:
-        """Return the number of revisions by which this member lags `other`.
+        """Return the number of revisions by which this member lags behind `other`.
 
-        The result is capped at the lag in raft entries, because a revision bump skips revisions without writing them.
-        If there is no lag in entries, a difference means that the data has diverged, so it is returned in full.
+        If this member has applied fewer Raft entries than `other`, the result is capped at the difference in entries,
+        because a revision bump increases the revision without any writes. If this member is not behind in Raft entries,
+        the result is not capped, because a lower revision then means that the members' data has diverged.
         """
         revisions = other.revision - self.revision
         entries = other.raft_applied_index - self.raft_applied_index

@@ -1,14 +1,16 @@
-"""Fingerprints that identify the cluster that a database belongs to.
+"""Fingerprints that identify which cluster a database belongs to.
 
-etcd's cluster ID is unreliable for this purpose. `etcdutl snapshot restore` with only `--data-dir` gives every cluster
-the same ID, while a restore with a name and URLs gives the same cluster a new ID.
+etcd's cluster ID is unreliable for this purpose. If `etcdutl snapshot restore` is run with only `--data-dir`, every
+restored cluster gets the same ID. If it is run with a member name and URLs, the restored cluster gets a new ID.
 
 A Kubernetes cluster is identified by the UID of its `kube-system` namespace, which is random and never changes. Other
-clusters are identified by a sample of live records, which survive a restore. Two databases match if they have the same
-records at the same revisions. Records that a database no longer contains are ignored.
+clusters are identified by a sample of their live records, because a restore preserves these records. Two databases
+match if they have the same records at the same revisions. Sampled records that a database no longer contains are
+ignored.
 
-Fingerprints are stored in unencrypted manifests, so they contain only digests, salted with the cluster name. A record
-contributes a single digest byte, which is too little to confirm a guess of its content.
+Fingerprints are stored in unencrypted manifests, so they contain only digests, salted with the cluster name. Only one
+byte of each record's digest is stored, which is not enough for an attacker to confirm a guess about the record's
+content.
 """
 
 from __future__ import annotations
@@ -49,9 +51,10 @@ class ClusterFingerprint(StoredRecord):
 
     @classmethod
     def of(cls, uids: Iterable[str], records: Mapping[bytes, bytes], *, cluster: str) -> Self:
-        """Create a fingerprint from `kube-system` UIDs and sample records, keyed by their position in the `key` bucket.
+        """Create a fingerprint from the UIDs of `kube-system` namespaces and a sample of database records.
 
-        The UID of an encrypted namespace is an empty string.
+        `records` maps each record's position in etcd's `key` bucket to its contents. If a namespace object is
+        encrypted, its entry in `uids` is an empty string.
         """
         return cls(
             namespaces=tuple(sorted(_digest(uid.encode(), cluster)[:_UID_DIGITS] if uid else "" for uid in uids)),
@@ -63,7 +66,10 @@ class ClusterFingerprint(StoredRecord):
         )
 
     def compare(self, other: ClusterFingerprint, *, cluster: str, records_at: RecordLookup) -> ClusterMatch:
-        """Determine whether `other` belongs to the same cluster. `records_at` must read from the other database."""
+        """Determine whether this fingerprint and `other` belong to the same cluster.
+
+        `records_at` must look up records in the database from which `other` was computed.
+        """
         uids = set(self.namespaces)
         other_uids = set(other.namespaces)
         if uids & other_uids - {""}:

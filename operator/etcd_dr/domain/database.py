@@ -39,7 +39,8 @@ class HashKv:
 class KeyVersion:
     """A write or deletion of a key at one revision.
 
-    `version` is the number of writes since `create_revision`. For a deletion, both are 0 and `value` is None.
+    `version` is the number of writes to the key since it was created at `create_revision`. For a deletion, `version`
+    and `create_revision` are 0, and `value` is None.
     """
 
     key: bytes
@@ -52,7 +53,8 @@ class KeyVersion:
     def parse(cls, record: bytes | memoryview, *, deleted_at: int | None = None) -> Self:
         """Parse a stored mvccpb.KeyValue. Raises MalformedProtobuf if the record is invalid.
 
-        A tombstone contains only the key, so the caller must pass its revision as `deleted_at`.
+        If the record is a tombstone, the caller must pass the revision of the deletion as `deleted_at`, because a
+        tombstone contains only the key.
         """
         message = parse_protobuf(record)
         key = message.byte_strings.get(1, b"")
@@ -114,10 +116,11 @@ class Trailer:
 
 @dataclass(frozen=True, slots=True)
 class StoredVersions:
-    """The versions recorded in a database, which determine whether an etcd server can start with it.
+    """The etcd versions recorded in a database, which determine which etcd releases can open it.
 
-    `cluster` is the version that all members supported at the last write. `storage` is the file format version, which
-    etcd 3.6 and later record. `downgrade_to` is the target of an unfinished downgrade.
+    `cluster` is the version that all members supported when the database was last written. `storage` is the file format
+    version, which is recorded only by etcd 3.6 and later. `downgrade_to` is the target version of an unfinished
+    downgrade.
     """
 
     cluster: str | None = None
@@ -132,7 +135,7 @@ NO_VERSIONS = StoredVersions()
 class DatabasePeek:
     """Metadata that can be read from a few pages of a member's database, without a full scan.
 
-    The fields have the same meaning as in `DatabaseStatus`. `members` is empty if it was not read.
+    The fields have the same meaning as in `DatabaseStatus`. `members` is empty if the member list was not read.
     """
 
     revision: int
@@ -158,7 +161,10 @@ class DatabaseStatus:
     revision: int
     """The main revision of the last record in the `key` bucket, or 0 if there are no records."""
     total_size_bytes: int
-    """The high-water mark multiplied by the page size. This may differ from the file size."""
+    """The number of allocated pages (bbolt's high-water mark) multiplied by the page size.
+
+    This value may differ from the size of the file.
+    """
     record_count: int
     """The number of records in all buckets, including members, leases and old revisions."""
     live_key_count: int | None
@@ -166,19 +172,22 @@ class DatabaseStatus:
     key_record_count: int
     """The number of records in the `key` bucket, including old revisions and tombstones."""
     compact_revision: int
-    """The larger of the scheduled and finished compact revisions, as HashKV uses it, or -1 if never compacted."""
+    """The compact revision that HashKV uses, or -1 if the database was never compacted.
+
+    This is the revision of the last scheduled compaction or of the last finished compaction, whichever is higher.
+    """
     scheduled_compact_revision: int | None
     finished_compact_revision: int | None
     hash_kv: HashKv | None
-    """The HashKV at the file's current and compact revisions.
+    """The result that etcd's HashKV call would return for this file's current revision and compact revision.
 
-    It is None if it was not requested or cannot be computed (see `etcd_dr.boltdb.hash_kv`).
+    The value is None if the hash was not requested or cannot be computed (see `etcd_dr.boltdb.hash_kv`).
     """
     members: tuple[Member, ...]
     """The contents of the `members` bucket, which may differ from the live membership."""
     removed_member_ids: tuple[int, ...]
     alarms: tuple[Alarm, ...]
-    """The active alarms. They survive a restore and keep the old member IDs."""
+    """The active alarms. After a restore, they remain active and still refer to the old member IDs."""
     auth_enabled: bool
     cluster_version: str | None
     storage_version: str | None
@@ -197,7 +206,10 @@ class DatabaseStatus:
     freelist_synced: bool
     """Whether the file has a freelist page. etcd normally does not write it (NoFreelistSync)."""
     hash_before_bump: int | None = None
-    """The intermediate hash from which `bumped_hash_kv` computes the HashKV after a revision bump, if requested."""
+    """An intermediate hash that `bumped_hash_kv` uses to compute the HashKV value after a revision bump.
+
+    The value is None unless the caller requested this hash.
+    """
     raft: RaftMembers | None = None
     """The raft configuration in `meta/confState`, or None before etcd 3.5. A restore does not update it."""
     downgrade_to: str | None = None
@@ -214,8 +226,9 @@ class DatabaseStatus:
     def current_revision(self) -> int:
         """The revision that etcd reports after it loads this file.
 
-        It exceeds `revision` if a compaction removed a final tombstone, as etcd before 3.5.16 does. It is 1 for an
-        empty keyspace (kvstore.go, restore).
+        This value is higher than `revision` if the last change was a deletion and compaction removed its tombstone,
+        which happens in etcd versions before 3.5.16. For an empty keyspace, the value is 1 (see `restore` in etcd's
+        kvstore.go).
         """
         return max(self.revision, self.compact_revision, 1)
 
@@ -224,8 +237,9 @@ class DatabaseStatus:
 class Examination:
     """The result of a full scan of a database file.
 
-    `status` is None if part of the database was unreadable, because the statistics would be wrong. `findings` is in
-    order of detection and limited in length (boltdb/findings.py). `suppressed_finding_count` counts the remainder.
+    `status` is None if part of the database was unreadable, because statistics from a partial scan would be wrong.
+    `findings` lists the problems in the order in which they were detected, up to a limit (see boltdb/findings.py).
+    `suppressed_finding_count` is the number of problems that were omitted because of that limit.
     """
 
     status: DatabaseStatus | None
@@ -260,8 +274,9 @@ class DatabaseCopy:
     def progress(self) -> tuple[int, int, int]:
         """A sort key that orders database copies of the same cluster from oldest to newest.
 
-        All members apply the same log, so the copy with the highest term and index contains all changes in the other
-        copies. The revision breaks ties if those values are missing. For example, etcd before 3.5 stores no term.
+        All members apply the same Raft log, so the copy with the highest Raft term and index contains every change that
+        the other copies contain. The revision is used as a tiebreaker, because the term or index may be missing. For
+        example, etcd versions before 3.5 do not store the term.
         """
         if self.status is None:
             return (-1, -1, -1)

@@ -39,7 +39,10 @@ class Defragmentation(StoredRecord):
         if self.after_bytes is None:
             return f"{self.member}: failed: {self.failure}"
         change = f"{format_size(self.before_bytes)} to {format_size(self.after_bytes)}"
-        return f"{self.member}: defragmented from {change} in {self.seconds:.1f} s, {format_size(self.freed_bytes or 0)} freed"
+        return (
+            f"{self.member}: defragmented from {change} in {self.seconds:.1f} s, {format_size(self.freed_bytes or 0)} "
+            "freed"
+        )
 
 
 class MaintenanceRecord(StoredRecord):
@@ -56,7 +59,11 @@ class MaintenanceRecord(StoredRecord):
     """The last defragmentation of each member."""
 
     def running(self, now: datetime) -> Defragmentation | None:
-        """Ignore an entry that has exceeded its time limit, because its process may have crashed."""
+        """Return the defragmentation that is currently running, or None.
+
+        A defragmentation that has exceeded its time limit is not considered to be running, because the process that
+        started it may have crashed.
+        """
         current = self.under_way
         if current is None or is_in_future(current.begun_at, now=now):
             return None

@@ -11,13 +11,17 @@ ETCDCTL_34_RESTORE_WARNING = (
     "etcdctl 3.4 does not remove the old members from the restored database. Before you upgrade to etcd 3.6, start "
     "each member once with etcd 3.5.26 or a later 3.5 release"
 )
-"""A warning for manual restores. When etcd-dr restores, it rewrites the member list (adapters/etcd_programs.py)."""
+"""The warning to show to users who restore a snapshot manually with etcdctl 3.4.
+
+Restores performed by etcd-dr are not affected, because etcd-dr rewrites the member list (see
+adapters/etcd_programs.py).
+"""
 _VERSION = re.compile(r"v?(\d{1,4})\.(\d{1,4})\.(\d{1,4})(?:[-+].*)?", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class EtcdVersion:
-    """An etcd release number. A pre-release is treated as the final release."""
+    """An etcd version number. A pre-release version is treated as equal to the corresponding final release."""
 
     major: int
     minor: int
@@ -33,16 +37,19 @@ class EtcdVersion:
 
     @property
     def learner_serves_snapshots(self) -> bool:
-        """Whether learners serve the Snapshot RPC, which they do since 3.5.0 and 3.4.28 (etcd #12890)."""
+        """Whether learner members support the Snapshot RPC in this version.
+
+        Support was added in etcd 3.5.0 and 3.4.28 (etcd #12890).
+        """
         return self >= EtcdVersion(3, 5, 0) or self._has_patch(4, since=28)
 
     @property
     def has_snapshot_reopen_bug(self) -> bool:
-        """Whether a snapshot can be corrupt if the database file is replaced while the snapshot is taken.
+        """Whether this version can send a corrupt snapshot if the database file is replaced during the transfer.
 
-        bbolt before 1.3.12 and 1.4.3 reopens the file by path (Tx.WriteTo), so it may send pages of the new file. The
-        checksum does not reveal this, because it covers the bytes that were sent. etcd 3.4.38, 3.5.23 and 3.6.5 have
-        the fix.
+        In bbolt versions before 1.3.12 and 1.4.3, `Tx.WriteTo` reopens the database by its path, so it may send pages
+        from the replacement file. The snapshot's checksum does not reveal the corruption, because it is computed from
+        the bytes that were sent. The bug is fixed in etcd 3.4.38, 3.5.23 and 3.6.5.
         """
         if self.major != 3 or self.minor > 6:
             return False
@@ -84,11 +91,11 @@ class EtcdVersion:
 def choose_version(
     available: Sequence[EtcdVersion], server: EtcdVersion | None, *, must_bump: bool = False
 ) -> EtcdVersion | None:
-    """Return the newest available version with the same minor version as `server`, or None if there is no match.
+    """Return the newest available version that has the same minor version as `server`, or None.
 
-    The minor versions must match, because an older tool may not understand newer records, and a newer server needs data
-    that older files lack (etcd #13070). If `server` is None, any version matches. `must_bump` excludes versions that
-    cannot bump the revision.
+    The minor versions must match, because an older tool may not understand records written by a newer etcd, and a newer
+    etcd requires data that older database files lack (etcd #13070). If `server` is None, any minor version is accepted.
+    If `must_bump` is true, only versions that support `--bump-revision` are considered.
     """
     compatible = [
         version
@@ -119,9 +126,10 @@ def install_etcd_hint(server: EtcdVersion | None) -> str:
 
 
 def manual_restore_command(server: EtcdVersion | None, *, bump_revision: int) -> tuple[str, tuple[str, ...]]:
-    """Return the restore program and its revision bump flags, if it supports them.
+    """Return the program to use for a manual restore, and the flags that make it bump the etcd revision.
 
-    Without a bump, Kubernetes watchers and caches miss changes. If `server` is None, assume the latest version.
+    If the revision is not bumped, Kubernetes watchers and caches miss changes after the restore. No flags are returned
+    if the etcd version does not support them. If `server` is None, the latest etcd version is assumed.
     """
     program = "ETCDCTL_API=3 etcdctl" if restore_tool(server) == "etcdctl" else "etcdutl"
     if server is not None and not server.can_bump:

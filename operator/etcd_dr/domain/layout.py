@@ -76,7 +76,10 @@ class ClusterLayout:
         return "/".join(parts) + "/"
 
     def signing_path(self, key: str) -> str:
-        """Return the path that an object's signature is bound to. The path does not depend on the store's prefix."""
+        """Return the object's path in the form that is included in its signature.
+
+        The path consists of the cluster name and the relative key, so it does not depend on the store's prefix.
+        """
         return f"{self.cluster}/{key.removeprefix(self.root)}"
 
     @property

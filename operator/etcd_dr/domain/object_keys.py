@@ -39,7 +39,10 @@ _COLLECTIONS = frozenset(
     statefulsets storageclasses validatingadmissionpolicies validatingadmissionpolicybindings
     validatingwebhookconfigurations volumeattachments""".split()
 )
-"""The key segments that commonly follow a cluster prefix. If one is missing, prefix detection needs extra lookups."""
+"""The key segments that commonly follow a cluster prefix.
+
+The set does not have to be complete. An unlisted segment only causes extra lookups during prefix detection.
+"""
 STANDARD_PREFIXES = frozenset(f"/{root}".encode() for root in _ROOTS)
 BUILT_IN_FOLDERS = frozenset(
     b"%s/%s/" % (prefix, collection)
@@ -98,7 +101,10 @@ class ParsedObjectKey(NamedTuple):
 
     @property
     def built_in_resource(self) -> str:
-        """The resource name, or an empty string for a custom resource, which could share a built-in resource's name."""
+        """The name of a built-in resource type, or an empty string if the key belongs to a custom resource.
+
+        Custom resources are excluded because they can have the same name as a built-in resource type.
+        """
         return self.resource if is_built_in_group(self.group) else ""
 
 
@@ -156,9 +162,10 @@ def _parse_segments(segments: list[str]) -> ParsedObjectKey | None:
 
 
 def kind_and_namespace(folder: str) -> tuple[str | None, str | None]:
-    """Return the kind and namespace of a folder such as `/pods/shop/`, relative to the cluster prefix.
+    """Return the kind and namespace of the objects under a key path such as `/pods/shop/`.
 
-    The kind is in the form that kubectl accepts. Either value is None if the folder does not determine it.
+    `folder` is relative to the cluster prefix. The kind is in the form that kubectl accepts. The kind or namespace is
+    None if it cannot be determined from the path.
     """
     segments = folder.split("/")[1:]  # The last segment is empty and takes the place of an object name.
     # The folder of an API group contains several kinds, and `services` contains both Services and Endpoints.
@@ -199,10 +206,11 @@ def marker_keys_for(prefix: bytes) -> tuple[bytes, ...]:
 
 
 def detect_cluster_prefixes(live_keys: Iterable[bytes]) -> tuple[str, ...]:
-    """Return the sorted prefixes under which `live_keys` has both the `default` and the `kube-system` namespace.
+    """Return the sorted key prefixes of the Kubernetes clusters that are found in `live_keys`.
 
-    Unrelated keys are ignored. A custom resource can also be named `namespaces`, so callers must exclude such keys by
-    checking their values (see `domain/objects/stored.py`).
+    A prefix belongs to a cluster if both the `default` and `kube-system` namespaces are stored under it. A custom
+    resource type named `namespaces` can have similar keys, so callers must first exclude those keys by checking their
+    values (see `domain/objects/stored.py`).
     """
     prefixes_by_suffix: dict[bytes, set[bytes]] = {suffix: set() for suffix in MARKER_SUFFIXES}
     for key in live_keys:
@@ -213,10 +221,11 @@ def detect_cluster_prefixes(live_keys: Iterable[bytes]) -> tuple[str, ...]:
 
 
 def possible_prefixes(key: bytes, known_prefixes: Collection[bytes]) -> Iterator[bytes]:
-    """Yield the candidate cluster prefixes of a key, shortest first.
+    """Yield the prefixes of a key that could be the prefix of a Kubernetes cluster, shortest first.
 
-    Prefixes can be nested, as in `/k8s` and `/k8s/eu/prod`. Under a known prefix, the search stops at the first segment
-    that is a resource or an API group. The caller may add to `known_prefixes` during iteration.
+    Cluster prefixes can be nested, as in `/k8s` and `/k8s/eu/prod`. The search therefore continues past a prefix in
+    `known_prefixes`, until it reaches a segment that names a resource or an API group. The caller may add to
+    `known_prefixes` during iteration.
     """
     segments = key.split(b"/")
     is_nested = False

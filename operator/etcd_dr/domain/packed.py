@@ -1,7 +1,8 @@
 """Compressed in-memory lists for large numbers of rows.
 
-A typical row takes about 500 bytes as Python objects, and 10 to 40 bytes compressed. Nothing is written to disk, so no
-scratch directory is needed and no object names can leak. Only data that this process pickled is unpickled.
+A typical row takes about 500 bytes as Python objects, but only 10 to 40 bytes when compressed. Because nothing is
+written to disk, no scratch directory is needed and object names cannot leak through temporary files. The use of pickle
+is safe, because the process unpickles only data that it created itself.
 """
 
 from __future__ import annotations

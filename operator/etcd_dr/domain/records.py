@@ -39,9 +39,10 @@ Record = TypeVar("Record", bound=StoredRecord)
 
 @lru_cache(maxsize=16)
 def share_if_equal(value: Hashable) -> Hashable:
-    """Return an equal value that was parsed recently, or else `value` itself.
+    """Return a cached object that equals `value`, or `value` itself if no such object is cached.
 
-    Consecutive manifests repeat their lists of members and files. This validator keeps only one copy in memory.
+    Consecutive manifests often contain identical lists of members and files. This validator saves memory by reusing one
+    copy of each list.
     """
     return value
 

@@ -1,10 +1,11 @@
 """The format of signed records, and the results of signature checks.
 
-A signature is stored as the last member of the record's JSON object: `…,"signature":"<base64>"}`. It covers the
-preceding bytes and the closing brace. Readers without signature support ignore it, and `sed` can extract it.
+A signature is stored as the last field of the record's JSON object: `…,"signature":"<base64>"}`. It covers the
+preceding bytes and the closing brace. Readers without signature support ignore the field, and it can be extracted with
+`sed`.
 
 Signatures use the SSHSIG format of `ssh-keygen -Y sign` (OpenSSH's PROTOCOL.sshsig). The namespace is
-`etcd-dr:<cluster>/<key relative to the cluster's folder>`, so copying a record to another key invalidates its
+`etcd-dr:<cluster>/<key relative to the cluster's folder>`, so copying a record to another object key invalidates its
 signature.
 
 Signatures are checked only if trusted signers are configured.
@@ -37,7 +38,10 @@ _SIGNATURE_FIELD = re.compile(rb',"signature":"([A-Za-z0-9+/]{40,8000}={0,2})"\}
 
 @dataclass(frozen=True)
 class SignedRecord:
-    """A stored record, split into its body and its binary SSHSIG signature, which is empty if it is unsigned."""
+    """A stored record, split into its body and its binary SSHSIG signature.
+
+    The signature is empty if the record is unsigned.
+    """
 
     body: bytes
     signature: bytes = b""

@@ -85,10 +85,11 @@ def is_kubernetes_name(text: str) -> bool:
 
 
 def delete_nodes_hint(names: Iterable[str] = ()) -> str:
-    """Return a hint with the command that deletes these nodes, or a placeholder node.
+    """Return a hint with the kubectl command that deletes the given nodes.
 
-    The command requires a kubeconfig. After a restore from another cluster's snapshot, the original cluster may still
-    have nodes with the same names, and the current context may point to it.
+    If there are no valid names, the command contains a placeholder. The command specifies `--kubeconfig`, because the
+    current context may point to the wrong cluster. If the snapshot came from another cluster, that cluster may still
+    have nodes with the same names.
     """
     arguments = " ".join(filter(is_kubernetes_name, names)) or "NAME"
     return hint(

@@ -28,9 +28,9 @@ class RaftMembers:
 def raft_members_in_log(lines: Iterable[str], *, own_id: int) -> RaftMembers | None:
     """Return the last raft configuration in a member's log output, or None if it cannot be determined.
 
-    At startup, raft replays and logs every configuration change (raft.go, switchToConfig). It holds no election until
-    all changes are applied (raft.go, hup). A configuration is therefore accepted only if an election or a ready message
-    follows it.
+    At startup, raft replays and logs every configuration change (raft.go, switchToConfig), so a logged configuration
+    may be outdated. A configuration is used only if the log later shows an election or reports that the member is
+    ready, because raft does not start an election until all changes are applied (raft.go, hup).
     """
     latest = confirmed = None
     for line in lines:
@@ -125,11 +125,13 @@ class StoredMembers:
         return cls(listed, frozenset(removed_ids), raft if is_current else None, own_id)
 
     def misrecorded(self, live: Iterable[Member] | None = None) -> tuple[MisrecordedMember, ...]:
-        """Return the members that are listed incorrectly, in stored order.
+        """Return the members that the database lists incorrectly, in the order in which they are stored.
 
-        `live` is the live member list at the time the database was read. If the membership may have changed, pass the
-        lists from before and after the read, concatenated. A discrepancy is then reported only if both lists show it.
-        The result is empty if the database does not list its own member, because such a list is unreliable.
+        `live` is the running cluster's member list at the time the database was read. If the membership may have
+        changed during the read, concatenate the lists from before and after it, so that a discrepancy is reported only
+        if both lists show it.
+
+        If the database does not list the member that owns it, its list is unreliable and the result is empty.
         """
         if self.own_id is not None and all(member.id != self.own_id for member in self.members):
             return ()

@@ -46,7 +46,8 @@ def format_duration(length: timedelta) -> str:
 def format_prose_duration(length: timedelta) -> str:
     """Format a duration for use in a sentence, with at most two units, such as `2 h 5 min` or `41 s`.
 
-    Seconds are included below ten minutes, so that a short duration can be distinguished from a similar objective.
+    Durations under ten minutes include seconds, so that a measured time does not appear equal to a slightly different
+    recovery objective.
     """
     seconds = max(length.total_seconds(), 0.0)
     if seconds < 10:

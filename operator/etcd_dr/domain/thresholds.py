@@ -20,7 +20,10 @@ class Thresholds:
     """
 
     slow_round_trip_seconds: float = 1.0
-    """The latency limit for a status request or a linearizable read. etcd logs applies over 0.1 s as slow."""
+    """The latency limit for a status request or a linearizable read.
+
+    For comparison, etcd logs a request as slow if applying it takes more than 0.1 s.
+    """
     learner_stuck_seconds: float = 900.0
     """How long a member may remain a learner. etcd's learner design expects a promotion within minutes."""
     applied_lag_warning: float = 1000.0
@@ -35,13 +38,22 @@ class Thresholds:
     quota_critical_ratio: float = 0.85
     """The limit for the used fraction of the quota, as in OpenShift's alerts. At 1.0, etcd rejects all writes."""
     assumed_quota_bytes: float = 0.0
-    """The quota to assume if neither the status nor the metrics report it. If 0, the rule is skipped in that case."""
+    """The quota to assume if a member reports no quota in its status or metrics.
+
+    If this value is 0, the quota is not checked for such a member.
+    """
     fragmented_ratio: float = 0.5
     fragmented_min_bytes: float = 100 * 1024.0 * 1024.0
-    """The minimum reclaimable space for a mostly free file to be reported as fragmented. See `is_fragmented`."""
+    """The minimum reclaimable space at which a mostly empty database file is reported as fragmented.
+
+    See `is_fragmented`.
+    """
     growth_horizon_seconds: float = 4 * 3600.0
     growth_min_history_seconds: float = 1800.0
-    """The history needed to predict whether the database reaches its quota within the horizon (etcd-mixin)."""
+    """How long the database size must be observed before its growth is predicted.
+
+    As in etcd-mixin, the prediction checks whether the database will reach its quota within `growth_horizon_seconds`.
+    """
     leader_changes_per_hour: float = 4.0
     """The limit for leader changes within an hour. etcd-mixin alerts on 4 changes in 15 minutes."""
     failed_proposals: float = 5.0
@@ -62,19 +74,31 @@ class Thresholds:
     """
     disk_min_samples: float = 100.0
     disk_window_seconds: float = 600.0
-    """The period over which disk percentiles are computed if history is available. It needs `disk_min_samples`."""
+    """The period over which disk latency percentiles are computed, if earlier measurements are available.
+
+    The period must contain at least `disk_min_samples` samples.
+    """
     peer_round_trip_seconds: float = 0.15
     """The limit for the 99th percentile of the round-trip time between two members (etcd-mixin)."""
     certificate_warning_days: float = 30.0
     certificate_critical_days: float = 7.0
     certificate_lifetime_share: float = 0.25
-    """Caps the expiry thresholds at this fraction of a certificate's lifetime, for short-lived certificates."""
+    """The upper bound on the expiry thresholds, as a fraction of a certificate's lifetime.
+
+    This prevents short-lived certificates from always being reported as about to expire.
+    """
     ca_warning_days: float = 90.0
     ca_critical_days: float = 30.0
-    """CA expiry is reported earlier than certificate expiry, because replacing a CA needs a rolling update."""
+    """The number of days before a CA expires at which the finding becomes critical.
+
+    CAs are reported earlier than other certificates, because replacing a CA requires a rolling update.
+    """
     clock_skew_warning_seconds: float = 1.0
     clock_skew_critical_seconds: float = 30.0
-    """The limit for clock skew beyond the measurement's resolution. etcd warns at 1 s (rafthttp, probing)."""
+    """The limit for clock skew, after allowing for the resolution of the measurement.
+
+    etcd itself warns about a skew of 1 s (rafthttp, probing).
+    """
     snapshot_stale_warning_intervals: float = 1.5
     snapshot_stale_critical_intervals: float = 2.0
     """The limit for the age of the newest verified snapshot, in schedule intervals."""

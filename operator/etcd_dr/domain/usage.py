@@ -1,10 +1,12 @@
 """Summarizes the space usage of a database by key prefix.
 
-Each row is a prefix with a trailing slash, and each record counts toward its longest matching prefix. The empty prefix
-collects the remainder, so the rows add up to the entire `key` bucket. Small prefixes are merged into their parents.
-Kubernetes kinds and namespaces are derived from the keys, without reading any values.
+The summary has one row per prefix, and prefixes end with a slash. Each record counts toward the longest prefix that
+matches its key. All other records count toward the empty prefix, so the rows add up to the entire `key` bucket.
+Prefixes that use little space are merged into their parents. Kubernetes kinds and namespaces are derived from the keys,
+without reading any values.
 
-Rows are stored as short strings and parsed only for display, because listing snapshots reads every manifest.
+The rows are stored in the snapshot's manifest as short strings, and are parsed only for display. This keeps it fast to
+list snapshots, which requires reading every manifest.
 """
 
 from __future__ import annotations
@@ -22,7 +24,10 @@ MAX_USAGE_ROWS = 16
 _MIN_ROW_SHARE = 0.001
 _MAX_COUNTED_PREFIXES = 64
 _MAX_SEGMENTS = 7
-"""Enough key segments for the longest cluster prefix, an API group, a resource and a namespace."""
+"""The maximum number of path segments in a counted key prefix.
+
+This is enough for the longest cluster prefix, an API group, a resource and a namespace.
+"""
 _MARKER_FOLDERS = (b"/namespaces/", b"/ranges/")
 """Folders that exist directly under the prefix of every Kubernetes cluster."""
 _ROW = re.compile(r"(\d{1,19}) (\d{1,19}) (\d{1,19}) (\d{1,19}) (.*)", re.ASCII | re.DOTALL)
@@ -142,7 +147,7 @@ class Usage:
         return self.with_names().table
 
     def with_names(self) -> StoredUsage:
-        """Return the largest prefixes, which may contain namespaces and other user-chosen names."""
+        """Return the usage of the largest key prefixes, including namespaces and other user-chosen names."""
         return self._summarize(self.prefixes, has_names=True)
 
     def without_names(self) -> StoredUsage:
@@ -180,9 +185,9 @@ def usage_details_hint(table: UsageTable | None, *, revision: int) -> str:
 
 
 def select_prefixes_to_count(sample: Mapping[bytes, int]) -> set[bytes]:
-    """Select the prefixes that may be large enough for a row, and all of their parents.
+    """Select the key prefixes that may be large enough to appear in the usage table, and their parents.
 
-    `sample` maps sampled key folders to their size in bytes.
+    `sample` maps the folders of the sampled keys to their sizes in bytes.
     """
     sizes = Counter(sample)
     for depth in range(max((folder.count(b"/", 1) for folder in sizes), default=0), 0, -1):
@@ -209,9 +214,10 @@ def longest_matching_prefix(prefixes: Collection[bytes], key: bytes) -> bytes:
 
 
 def _select_rows(prefixes: Mapping[bytes, UsageCounts], *, rolls_up: bool) -> Collection[bytes]:
-    """Select the prefixes that get their own row.
+    """Select the key prefixes that get their own row in the usage table.
 
-    Small prefixes are merged into their parents if `rolls_up` is true, and into the remainder otherwise.
+    If `rolls_up` is true, prefixes that use little space are merged into their parents. If it is false, they are merged
+    into a single row for all remaining keys.
     """
     sizes = Counter({prefix: _total_bytes(counts) for prefix, counts in prefixes.items()})
     min_bytes = _MIN_ROW_SHARE * sizes.total()
@@ -249,5 +255,5 @@ def _sum(counts: Iterable[UsageCounts]) -> UsageCounts:
 
 
 def _decode_prefix(prefix: bytes) -> str:
-    """Decode a prefix with escapes, so that different prefixes always give different strings."""
+    """Decode a key prefix, escaping backslashes and invalid UTF-8 so that distinct prefixes stay distinct."""
     return prefix.replace(b"\\", b"\\\\").decode(errors="backslashreplace")

@@ -30,8 +30,8 @@ _MAX_TXN_DEPTH = 8
 class WalPut(NamedTuple):
     """A request to write a key.
 
-    The value stays in the WAL file, and is represented by its offset, its size and its Python `hash`. `size_bytes` is
-    -1 if the key keeps its current value, and `lease` is None if it keeps its current lease.
+    The value stays in the WAL file, and is represented by its offset, its size and its Python `hash`. If the key keeps
+    its current value, `size_bytes` is -1. If the key keeps its current lease, `lease` is None.
     """
 
     key: bytes

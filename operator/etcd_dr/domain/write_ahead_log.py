@@ -61,7 +61,7 @@ def read_varint_at(raw: bytes, offset: int) -> tuple[int, int]:
 def locate_fields(raw: bytes, offset: int, end: int) -> list[FieldSpan]:
     """Locate the fields of the protobuf message in `raw[offset:end]` without copying them.
 
-    The general parser in `domain/protobuf.py` would dominate the time needed to read a 300 MB log. Raises
+    This function exists because the general parser in `domain/protobuf.py` is too slow for a 300 MB log. Raises
     MalformedProtobuf if the message is invalid.
     """
     spans: list[FieldSpan] = []
@@ -93,7 +93,7 @@ def locate_fields(raw: bytes, offset: int, end: int) -> list[FieldSpan]:
 def read_written_wal(chunks: Iterable[bytes]) -> bytes:
     """Read the chunks of a WAL file up to the end of the written data.
 
-    etcd preallocates 64 MB for each file, so the remaining chunks are not consumed.
+    The remaining chunks are not read, because they contain only unused space. etcd preallocates 64 MB for each file.
     """
     buffer = bytearray()
     offset = 0
@@ -110,12 +110,16 @@ def read_written_wal(chunks: Iterable[bytes]) -> bytes:
 @dataclass(slots=True)
 class ParsedWalFile:
     entries: list[tuple[int, int, int]] = field(default_factory=list)
-    """The raft index of each entry and the start and end offsets of its data, which are -1 for a membership change."""
+    """The raft index of each entry, and the start and end offsets of the entry's data.
+
+    Both offsets are -1 if the entry is a membership change.
+    """
     commit: int = 0
     is_restored: bool = False
-    """Whether a snapshot restore created this log, in which case the database has keys that predate the log.
+    """Whether this log was created by restoring a snapshot. If so, the database has keys that predate the log.
 
-    A restore logs the new members and a snapshot record first (etcdutl, snapshot/v3_snapshot.go, saveWALAndSnap).
+    Such a log starts with entries for the new members and a snapshot record (etcdutl, snapshot/v3_snapshot.go,
+    saveWALAndSnap).
     """
     problem: str = ""
     """The reason why parsing stopped early, or an empty string."""

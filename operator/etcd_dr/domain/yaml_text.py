@@ -1,10 +1,11 @@
 """Writes YAML that all common parsers read identically.
 
-go-yaml, which Kubernetes uses, and PyYAML disagree about unquoted scalars such as `n`, `1e3`, `0o17`, `1_000`,
-`12:30:00` and `2026-01-01`. Any string key or value that a parser could read as another type is therefore quoted.
+PyYAML and go-yaml, which Kubernetes uses, interpret some unquoted scalars differently, such as `n`, `1e3`, `0o17`,
+`1_000`, `12:30:00` and `2026-01-01`. Any string key or value that a parser could read as another type is therefore
+quoted.
 
-Multiline strings use block style if that preserves every byte, and escapes otherwise. The output has no folded lines
-and no anchors.
+A multiline string is written in block style if that preserves every byte. All other multiline strings are quoted and
+escaped. The output has no folded lines and no anchors.
 """
 
 from __future__ import annotations
@@ -52,15 +53,19 @@ class _Dumper(yaml.SafeDumper):
         return self.represent_scalar("tag:yaml.org,2002:str", text, style=_scalar_style(text))
 
     def analyze_scalar(self, scalar: str) -> Any:
-        """Allow block style for text with tabs or trailing spaces, which PyYAML avoids although parsers preserve
-        them.
+        """Analyze a scalar, and allow block style even if the text contains tabs or trailing spaces.
+
+        By default, PyYAML avoids block style for such text, although parsers read it correctly.
         """
         analysis = super().analyze_scalar(scalar)
         analysis.allow_block = True  # This has an effect only if `_scalar_style` requests a block.
         return analysis
 
     def determine_block_hints(self, text: str) -> str:
-        """Add an indentation indicator if the text starts with a tab, because go-yaml rejects the block otherwise."""
+        """Return the indicators for a block scalar, adding the indentation if the text starts with a tab.
+
+        go-yaml rejects a block that starts with a tab and has no indentation indicator.
+        """
         hints: str = super().determine_block_hints(text)
         return f"{self.best_indent}{hints}" if text.startswith("\t") else hints
 

@@ -3,10 +3,12 @@
 `ChangeRecording` runs in its own thread and chooses the starting point. `RecordingSession` reads from one member at a
 time for as long as the history is continuous. A second thread uploads the changes (operator/segments.py).
 
-- Only the leader records. It enters its term only briefly, so the lease can be handed over at any time. If leases are
-  unavailable, the previous leader records, and another replica takes over if the log stops growing.
-- Recording resumes at the end of the stored log. If etcd no longer has those revisions, or its history has diverged,
-  the gap is reported and recording restarts from a snapshot, which is taken immediately if necessary.
+- Only the leader replica records changes. It checks its leadership periodically instead of reserving the lease, so the
+  lease can be handed over at any time.
+- If leases are unavailable, the previous leader continues to record. Another replica takes over if the stored change
+  log stops growing.
+- Recording resumes at the end of the stored log. If etcd no longer has the next revisions, or its history has diverged
+  from the log, the gap is reported. Recording then restarts from a snapshot, which is taken immediately if necessary.
 - Received changes are buffered on disk and passed to `ChangeDigests` before the session switches to another member.
 - Reading pauses while the disk or the upload buffer is full. The unread changes remain available in etcd.
 """
@@ -37,10 +39,11 @@ from etcd_dr.workflows.changes.record import ChangeRecorder, FeedReader, choose_
 from etcd_dr.workflows.changes.store import RecordedBatch, RecordingWriter
 
 MAX_CATCH_UP_REVISIONS = 50_000
-"""The largest backlog to read from etcd. Above this limit, a new snapshot puts less load on the member.
+"""The maximum number of missed revisions to read from etcd.
 
-A member rereads the entire backlog for every 1,000 revisions that it sends, and blocks writes while it does so. With
-27,000 revisions, writes stall for up to half a second.
+For a larger backlog, taking a new snapshot puts less load on the member. A member rereads the entire backlog for every
+1,000 revisions that it sends, and blocks writes while it does so. With a backlog of 27,000 revisions, writes stall for
+up to half a second.
 """
 MAX_MEMORY_BUFFER_BYTES = 64 << 20
 """The size limit of the upload buffer if writing to disk is disabled (`scratch: false`)."""
@@ -273,7 +276,8 @@ class RecordingSession:
             reader.recorder.on_watch_opened(opened, at=at, overlaps=since is not None)
             if since is not None and opened.revision - since > MAX_CATCH_UP_REVISIONS:
                 raise RevisionUnavailable(
-                    f"the change log is {opened.revision - since} revisions behind (limit: {MAX_CATCH_UP_REVISIONS}), and "
+                    f"the change log is {opened.revision - since} revisions behind (limit: {MAX_CATCH_UP_REVISIONS}), "
+                    "and "
                     "catching up would slow down etcd",
                     subject=self._endpoint,
                     next_step="Recording will restart from a new snapshot.",
@@ -314,9 +318,10 @@ class RecordingSession:
         self._has_started = True
 
     def _find_oldest_revision(self) -> int:
-        """Return the oldest available revision that is recent enough to catch up from.
+        """Return the oldest revision from which recording can start.
 
-        Only half of the catch-up limit is used, because more revisions arrive before reading starts.
+        The revision must still exist in etcd, and can be at most half of `MAX_CATCH_UP_REVISIONS` behind the current
+        revision. The other half is reserved for revisions that are written before reading starts.
         """
         with self._recording.feeds.open_feed(self._endpoint, since=None, deadline=_DEADLINE_SECONDS) as feed:
             newest = feed.initial_position.revision
@@ -386,7 +391,7 @@ class RecordingSession:
 
     @property
     def _clock_moved_backward(self) -> bool:
-        """Whether the clock moved backward, which would give new changes a timestamp in the future."""
+        """Whether the clock has moved backward, so that the last recorded time is now in the future."""
         recorded_until = self._recorder.known_until if self._recorder is not None else None
         return recorded_until is not None and is_in_future(
             recorded_until, now=self._clock.now(), skew=MAX_SYNCED_CLOCK_SKEW

@@ -1,10 +1,11 @@
 """The controller that provides the operator's jobs for one cluster.
 
-- Every replica checks health and reads the catalog. Jobs that write to the store or put load on a member run only on
-  the leader (see ports/operator.py).
-- Verification takes the deletion lock for each snapshot, so that the snapshot cannot be deleted while it is read.
-  Retention is postponed if the lock is busy, so it never delays a new snapshot.
-- A job failure is published on the status board, counted and logged. It never stops the process or another job.
+- Every replica checks the cluster's health and reads the snapshot catalog. Jobs that write to the store or put load on
+  a member run only on the leader (see ports/operator.py).
+- The verification job holds the deletion lock while it reads a snapshot, so that the snapshot cannot be deleted. If
+  that lock is held, retention is postponed so that waiting for the lock does not delay a new snapshot.
+- If a job fails, the failure is published on the status board, counted and logged. The process and the other jobs keep
+  running.
 """
 
 from __future__ import annotations
@@ -67,9 +68,9 @@ _NODE_TIMEOUT_SECONDS = 60.0
 
 
 class ClusterController:
-    """The jobs of one cluster. Public methods are thread-safe.
+    """Runs the jobs of one cluster. Public methods are thread-safe.
 
-    Scheduled jobs log their errors, and on-demand calls raise them.
+    Errors in scheduled jobs are logged. Errors in on-demand calls are raised to the caller.
     """
 
     def __init__(

@@ -1,9 +1,10 @@
-"""Automatic defragmentation, which the leader runs on one member at a time if `upkeep.defragment` enables it.
+"""Automatic defragmentation, which is enabled by the `upkeep.defragment` setting.
 
-- The last health check determines whether a member needs defragmentation. If none does, the job makes no requests.
-- The job holds the snapshot and key count locks. It is postponed while a snapshot is running, and a snapshot that
-  becomes due waits for at most one member.
-- A postponement is not a failure. Its reason is exported as a metric and logged when it changes.
+- The leader replica defragments one member at a time, based on the last health check. If no member needs
+  defragmentation, the job makes no requests.
+- The job holds the locks that prevent snapshots and key counts from running. It is postponed while a snapshot is
+  running. If a snapshot becomes due, it waits only until the current member is defragmented.
+- A postponed run does not count as a failure. The reason is exported as a metric, and is logged when it changes.
 - If the NOSPACE alarm is still active when no member needs defragmentation, an error is logged once.
 """
 

@@ -37,9 +37,10 @@ class OperatorDrillRunner:
         self._scope = scope
 
     def run_scheduled(self, catalog: Catalog, newest: Snapshot, ports: ConfiguredToolset) -> None:
-        """Test a restore to a point in time between the last two snapshots if possible, or else a restore of `newest`.
+        """Run a scheduled restore drill.
 
-        Raises SnapshotDamaged if the change log cannot be replayed.
+        The drill restores a point in time between the last two snapshots. If no such point is available, it restores
+        the snapshot `newest`. Raises SnapshotDamaged if the change log cannot be replayed.
         """
         outcome = self._run_point_in_time(catalog, ports) or self.run(newest, ports)
         raise_if_not_recorded(outcome)
@@ -97,9 +98,10 @@ def can_read_snapshot(ports: ConfiguredToolset, snapshot: Snapshot) -> bool:
 
 
 def raise_if_not_recorded(outcome: DrillOutcome | VerifyOutcome) -> None:
-    """Raise StoreError if the result could not be saved, because the next run would then repeat the work.
+    """Raise StoreError if the result of a drill or verification could not be saved in the store.
 
-    A permission error is ignored, on the assumption that read-only credentials are intentional.
+    Without a saved result, the next run would repeat the work. Permission errors are ignored, because read-only
+    credentials are assumed to be intentional.
     """
     if outcome.store_error is not None and not isinstance(outcome.store_error, StoreDenied):
         raise outcome.store_error

@@ -36,7 +36,11 @@ def build_app(
     storez: Callable[[], HttpProbeResponse],
     pod_template_digest: str = "",
 ) -> Any:
-    """Return the ASGI application. `helm test` recognizes the pods of its own revision by `pod_template_digest`."""
+    """Build the ASGI application that serves the metrics and the probes.
+
+    Probe responses include `pod_template_digest` in a header, so that `helm test` can identify the pods of the revision
+    that it is testing.
+    """
     headers = {"Pod-Template-Digest": pod_template_digest} if pod_template_digest else {}
 
     def metrics(request: Request) -> Response:
@@ -60,10 +64,10 @@ def build_app(
 
 
 def bind(listen: str, *, setting: str = "operator.listen") -> socket.socket:
-    """Return a listening socket for `host:port`. The caller must close it.
+    """Return a socket that listens on `host:port`. The caller must close it.
 
-    Port 0 selects any free port. `[::]` listens on both IPv6 and IPv4 and falls back to IPv4 only, so the same setting
-    works in every cluster. Raises ConfigError if the address cannot be bound.
+    Port 0 selects any free port. The host `[::]` listens on both IPv6 and IPv4, or only on IPv4 if IPv6 is unavailable,
+    so the same setting works in every cluster. Raises ConfigError if the address cannot be bound.
     """
     host, _, port = listen.rpartition(":")
     is_wildcard = host == "[::]"

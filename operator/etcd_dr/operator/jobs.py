@@ -17,11 +17,12 @@ class BackgroundLoop:
     Between calls, the loop sleeps for the number of seconds that `work` returned, or for `interval` if it returned
     None. `wake` interrupts this sleep.
 
-    Exceptions are passed to `on_error` and followed by an exponential backoff from one second to `max_backoff`, which
-    `wake` does not interrupt. The backoff resets after a call that succeeded or ran for longer than `max_backoff`.
+    If `work` raises an exception, the loop passes it to `on_error` and waits before retrying. This delay grows
+    exponentially from one second to `max_backoff`, and `wake` does not interrupt it. The delay is reset after a call
+    that succeeded or ran for longer than `max_backoff`.
 
-    If `work` needs to wait, it should use `pause` or `wake_event`, which both respond to a stop request. `on_stop` runs
-    in the loop's thread before the thread exits.
+    If `work` needs to wait, it should use `pause` or `wake_event`, because a stop request interrupts both. `on_stop`
+    runs in the loop's thread before the thread exits.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class BackgroundLoop:
         self._thread.start()
 
     def wake(self) -> None:
-        """Run `work` now, or again as soon as the current call returns."""
+        """Run `work` immediately. If it is already running, run it again as soon as it returns."""
         self.wake_event.set()
 
     def pause(self, seconds: float) -> None:

@@ -1,12 +1,13 @@
 """Leader election for operator replicas.
 
-- One thread renews the leases in every retry period. Other threads read its cached state without blocking. Terms expire
-  by the clock, so a process that was suspended cannot act on an expired lease.
-- If no election round succeeds for a full lease duration, the process enters *survival mode*. Urgent work is then
-  allowed for every cluster, and replicas coordinate through the store. The next successful round exits this mode.
+- One thread renews the leases once per retry period. Other threads read the cached election state without blocking. A
+  leadership term expires after a fixed time, so a process that was suspended cannot act on an expired lease.
+- If no election round succeeds for a full lease duration, the process enters *survival mode* until a round succeeds
+  again. In this mode, it may run urgent work for every cluster, and replicas coordinate through the store.
 - A lease is released at shutdown or at another replica's request, but only when no work is running.
-- A replica whose store is not usable (operator/store_check.py) requests no leases, and acquires only leases that no
-  other replica wants. A misconfigured pod in a stalled rollout therefore cannot take a cluster from a working pod.
+- If a replica cannot use the store (operator/store_check.py), it does not request leases from other replicas, and
+  acquires only leases that no other replica wants. This prevents a misconfigured pod in a stalled rollout from taking
+  over a cluster from a working pod.
 """
 
 from __future__ import annotations
@@ -44,8 +45,8 @@ from etcd_dr.wiring import open_leases
 class LeaseHolder:
     """Acquires, renews and balances the leases of all clusters for one replica.
 
-    Each round renews the held leases first, so that no other call can delay a renewal. If the API is unreachable, the
-    round stops for the same reason. An error that affects one lease is raised only after the other leases are
+    To avoid delaying renewals, each election round first renews the leases that this replica holds, and stops early if
+    the Kubernetes API is unreachable. An error that affects one lease is raised only after the other leases are
     processed.
 
     `renew_and_balance` and `release_all` must not run concurrently. The other public methods are thread-safe. `now`
@@ -69,7 +70,7 @@ class LeaseHolder:
         self._stepping_down: set[str] = set()
         self._low_priority: set[str] = set()
         self._lock = RLock()
-        """Prevents work from starting in a term while its lease is being handed over."""
+        """Prevents new work on a cluster from starting while its lease is being handed over to another replica."""
 
     def on_term_started(self, cluster: str, fencing: int) -> None:
         """Handle the start of a term. This hook runs in the election thread and must not block or raise."""
@@ -84,7 +85,10 @@ class LeaseHolder:
         return self._candidacies[cluster].leads(self.now())
 
     def fencing(self, cluster: str) -> int | None:
-        """Return the latest observed term number, regardless of the holder, or None if no lease is known."""
+        """Return the term number of the cluster's lease, or None if the lease has not been observed yet.
+
+        The number is returned even if another replica holds the lease.
+        """
         record = self._candidacies[cluster].record
         return record.transitions if record is not None else None
 
@@ -106,7 +110,10 @@ class LeaseHolder:
             self._stepping_down.add(cluster)
 
     def renew_and_balance(self) -> None:
-        """Run one election round. Expired terms are closed even if it raises KubernetesError."""
+        """Run one election round, which renews, hands over and acquires leases.
+
+        Expired leadership terms are closed even if the round fails with KubernetesError.
+        """
         self._deferred_error = None
         try:
             self._renew(self._owned_leases())
@@ -229,7 +236,8 @@ class LeaseHolder:
     def _write(self, record: LeaseRecord) -> bool:
         """Write a lease, and return False if the write conflicted or was rejected.
 
-        The term is measured from the start of the call. Raises ApiUnreachable if the API does not respond.
+        The lease duration is measured from the time when the request was sent. Raises ApiUnreachable if the API does
+        not respond.
         """
         if self.exchange is not None and record.holder == self.replica_name:
             record = replace(record, status=self.exchange.publish(record.cluster))
@@ -254,7 +262,7 @@ class LeaseHolder:
 
 
 class _TermSwitch(CancellationSwitch):
-    """A cancellation switch for one term that also reports cancellation when the process shuts down."""
+    """Cancels the work of one leadership term. It also reports cancellation when the process shuts down."""
 
     def __init__(self, process: Cancellation) -> None:
         super().__init__()
@@ -378,7 +386,7 @@ class LeaseLeadership(LeaseHolder):
         return any(term.cluster == cluster for term in self._open_terms)
 
     def _cancel_superseded_terms(self) -> None:
-        """Cancel work from superseded terms, because the new leader may be doing the same work."""
+        """Cancel running work on clusters that now have another leader, which may be doing the same work."""
         with self._lock:
             terms = [term for term in self._open_terms if term.fencing is not None]
         for term in terms:
@@ -489,7 +497,10 @@ def leadership_lines(leadership: Leadership) -> tuple[str, ...]:
     lines = [f"{status.cluster}: this replica is the leader (term {status.fencing})" for status in leading]
     if leadership.mode is LeadershipMode.SURVIVAL:
         return (
-            f"survival mode: leases are unavailable ({leadership.unavailable_reason}); using the store to coordinate replicas",
+            (
+                f"survival mode: leases are unavailable ({leadership.unavailable_reason}); using the store to coordinate "
+                "replicas"
+            ),
             *lines,
         )
     return (

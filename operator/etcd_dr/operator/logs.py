@@ -55,10 +55,10 @@ def library_logs_as_events(events: EventSink) -> Iterator[None]:
 
 
 class _LibraryHandler(logging.Handler):
-    """Emits log records as events, including the innermost frame of any exception.
+    """Emits log records as events, including the innermost stack frame of any exception.
 
-    APScheduler's warning about a skipped run is emitted only once per job, because it repeats for as long as a member
-    hangs.
+    APScheduler's warning about a skipped run is emitted only once per job, because APScheduler repeats the warning for
+    as long as the job is waiting for an unresponsive member.
     """
 
     def __init__(self, events: EventSink) -> None:

@@ -1,11 +1,12 @@
-"""The job that detects mass deletions in one cluster. Its rules are in domain/snapshots/mass_deletion.py.
+"""The job that detects mass deletions in one cluster (see domain/snapshots/mass_deletion.py).
 
-- When the key count drops, the job pins the last good snapshot and takes a snapshot of the remaining data. It then adds
-  the most affected namespaces, which the new snapshot reveals, to the pin. Health checks in every process report the
-  deletion based on that pin.
-- A check also runs before retention, which might otherwise delete the last good snapshot.
-- A deletion is logged once, but failed steps are retried on every check until all have succeeded.
-- Slow counts run less often, so that counting takes at most 0.5% of the time.
+- When the key count drops, the job pins the last good snapshot and takes a snapshot of the remaining data. It uses the
+  new snapshot to find the most affected namespaces, and records them in the pin. Health checks in every process report
+  the deletion based on that pin.
+- The job also runs before retention, so that retention does not delete the last good snapshot.
+- Each deletion is logged once. If pinning or taking the snapshot fails, that step is retried on every check until it
+  succeeds.
+- If counting the keys is slow, they are counted less often, so that at most 0.5% of the time is spent counting.
 """
 
 from __future__ import annotations
@@ -72,9 +73,10 @@ class MassDeletionDetector:
             self._check(self._settings, term)
 
     def check_before_retention(self, term: Term) -> SnapshotId | None:
-        """Check for a mass deletion now, ignoring the rate limit, so that retention keeps the last good snapshot.
+        """Check for a mass deletion immediately, so that retention does not delete the last good snapshot.
 
-        Return the ID of a snapshot that must be kept but could not be pinned because the store is full, or None.
+        The usual rate limit does not apply. If that snapshot could not be pinned because the store is full, returns its
+        ID so that the caller can keep it. Returns None in all other cases.
         """
         with self._mutex:
             if self._settings is not None and not self._is_checking:  # a running check can itself trigger retention

@@ -1,10 +1,11 @@
-"""Sends notifications about changes on the status board.
+"""Sends notifications when the state of a cluster changes.
 
-- Each receiver has its own thread and bounded queue, so a slow receiver blocks neither jobs nor other receivers. If the
+- Each receiver has its own thread and bounded queue, so a slow receiver blocks neither jobs nor other receivers. If a
   queue is full, new messages are dropped and counted.
-- Only a cluster's leader sends. The notification history is kept in memory, so active conditions are sent again after a
-  restart or a change of leader. A duplicate is better than a missed notification.
-- Failed deliveries are counted and logged but not queued again, because the next message reports the current state.
+- Only the replica that leads a cluster sends its notifications. The notification history is kept in memory, so ongoing
+  problems are reported again after a restart or a change of leader. A duplicate is better than a missed notification.
+- Failed deliveries are counted and logged. They are not queued again, because the next message reports the current
+  state.
 """
 
 from __future__ import annotations
@@ -133,7 +134,10 @@ class NotificationSender:
         return min((at for at in check_times if at is not None), default=None)
 
     def _conditions_of(self, state: ClusterState) -> tuple[Finding, ...]:
-        """Return a cluster's conditions. The result is cached because scanning a large catalog is slow."""
+        """Return the findings about a cluster that can trigger a notification.
+
+        The result is cached, because scanning a large snapshot catalog is slow.
+        """
         if state.cluster in self._condition_cache:
             cached_state, conditions = self._condition_cache[state.cluster]
             if not _condition_inputs_changed(cached_state, state):
@@ -229,7 +233,8 @@ class Outbox(BackgroundLoop):
 def may_notify(leadership: Leadership, cluster: str) -> bool:
     """Return whether this replica should send notifications for a cluster.
 
-    Normally only the leader sends. If leases are unavailable, every replica sends so that no notification is missed.
+    Normally, only the leader sends notifications. If leader election is unavailable, every replica sends them so that
+    none are missed.
     """
     if leadership.mode is LeadershipMode.SURVIVAL:
         return True

@@ -28,13 +28,14 @@ _RecordT = TypeVar("_RecordT")
 
 
 class SnapshotObjectCounter:
-    """Counts the Kubernetes objects in a snapshot's unencrypted file while the snapshot is uploaded.
+    """Counts the Kubernetes objects in a snapshot's unencrypted file while the snapshot is being uploaded.
 
-    Counting takes about 1 s of CPU time per 300 MB. A failure is logged and does not affect the snapshot.
+    Counting takes about 1 s of CPU time per 300 MB. If counting fails, the error is logged and the snapshot is not
+    affected.
 
-    The counts are kept only in memory, because they reveal namespace names that the encrypted snapshot protects. After
-    a restart, a comparison is therefore not possible until the second snapshot. Until then, the most affected
-    namespaces are derived from the deletions in the snapshot's own history.
+    The counts are kept only in memory, because storing them would expose namespace names from an encrypted snapshot.
+    The first snapshot after a restart therefore cannot be compared with earlier counts. For that snapshot, the
+    namespaces that lost the most objects are determined from the deletions in its revision history.
     """
 
     def __init__(self, scope: ClusterScope, context: Context) -> None:
@@ -44,7 +45,10 @@ class SnapshotObjectCounter:
         self._most_affected: tuple[str, ...] = ()
 
     def count(self, path: Path) -> None:
-        """Count the objects in the file, replacing the counts of any earlier attempt. Only Cancelled is raised."""
+        """Count the objects in the snapshot file, replacing the counts of any earlier attempt.
+
+        All errors except Cancelled are logged instead of raised.
+        """
         self._counts = None
         self._most_affected = ()
         earlier = self._scope.state.objects

@@ -1,11 +1,11 @@
 """The operator process, which schedules the jobs of all clusters and serves the HTTP endpoints.
 
-Each kind of job has its own thread pool, so a hanging store, node or cluster does not delay unrelated work. A late job
-still runs, because the store determines whether work is due. At shutdown, uploads are aborted, so no partial result
-remains visible.
+Each kind of job has its own thread pool, so an unresponsive store, node or cluster does not delay unrelated work. A job
+that misses its start time still runs, because it checks the store to determine whether work is due. At shutdown,
+uploads are aborted so that no partial result remains in the store.
 
 Probe responses never include secrets. `/healthz` does not depend on etcd or the store, because restarting the operator
-would fix neither. `/storez`, which `helm test` uses, checks whether a snapshot can be stored now.
+would not fix an outage of either. `/storez`, which `helm test` uses, checks whether a snapshot can currently be stored.
 """
 
 from __future__ import annotations
@@ -234,10 +234,12 @@ class OperatorProcess:
         return HttpProbeResponse(is_running and not stuck, tuple(lines))
 
     def readyz(self) -> HttpProbeResponse:
-        """Report whether every cluster was checked once, at least one could be queried, and every store is usable.
+        """Return the response to the readiness probe.
 
-        A pod without its certificates or with a misconfigured store never becomes ready, so it replaces no working
-        pod. A pod that was ready stays ready. Health findings and alerts report later failures.
+        The pod becomes ready when every cluster has been checked, at least one cluster could be queried, and every
+        store is usable. This prevents a pod with missing certificates or a misconfigured store from replacing a working
+        pod. If a cluster or store fails later, the pod stays ready, and the failure is reported through health findings
+        and alerts.
         """
         states = self.board.all()
         checks = {cluster: controller.store_check for cluster, controller in self.controllers.items()}
@@ -369,8 +371,9 @@ class OperatorProcess:
             self._add_job(work, trigger, job=f"{cluster}/again", pool="snapshots", max_instances=_MAX_JOB_INSTANCES)
 
     def _dispatch_check(self, cluster: str) -> None:
-        """Check the snapshot schedule, using a separate pool for unreachable clusters so that they do not delay
-        others.
+        """Check whether a cluster's scheduled snapshot is due, and take it if so.
+
+        If the cluster is unreachable, the work runs in a separate thread pool so that it does not delay other clusters.
         """
         report = self.board.of(cluster).report
         if report is None or not report.is_unreachable:

@@ -1,12 +1,14 @@
 """The controller for EtcdRecovery resources. Its rules are in domain/operator/recovery_requests.py.
 
-- The controller shares its planner, journal and executor with `etcd-dr recover`, so the CLI can take over at any point.
-- The leader runs one thread per cluster. It claims each action with a conditional status update, so a stale read never
-  starts any work.
-- A plan that awaits approval is kept in the state directory. The controller runs only a plan from that directory or the
-  journal whose digest was approved. A missing, expired or stale plan is replaced and needs a new approval.
-- The recovery lock in the store belongs to the resource, not the process, so a replacement pod can resume. The
-  controller never takes over another owner's lock.
+- The controller uses the same planner, journal and executor as `etcd-dr recover`, so a user can continue a recovery
+  from the CLI at any point.
+- The leader runs one thread per cluster. It claims each action with a conditional status update, so it never acts on an
+  outdated version of a resource.
+- A plan that awaits approval is kept in the state directory. The controller loads plans only from that directory or
+  from the journal, and runs a plan only if its digest was approved. If a plan is missing, expired or stale, the
+  controller creates a new plan, which needs a new approval.
+- The recovery lock in the store belongs to the resource, not the process, so a replacement pod can resume the recovery.
+  The controller never takes over another owner's lock.
 - If a status update fails, the phase stays `Running`, and the next reconciliation reads the outcome from the journal.
 """
 
@@ -116,14 +118,20 @@ class RecoveryController:
             loop.start()
 
     def stop(self) -> None:
-        """Stop the threads and wait for them. A running recovery is interrupted by the process's cancellation."""
+        """Stop the controller's threads and wait for them to exit.
+
+        A running recovery is interrupted by the process-wide cancellation signal, not by this method.
+        """
         for loop in (self.watch, *self._loops):
             loop.request_stop()
         for loop in (self.watch, *self._loops):
             loop.stop()
 
     def reconcile(self, cluster: str) -> None:
-        """Advance each request of a cluster. An empty `cluster` rejects the requests for unsupported clusters."""
+        """Perform the next action for each recovery request of a cluster.
+
+        If `cluster` is empty, this method instead rejects the requests that refer to unsupported clusters.
+        """
         for request in sorted(self.watch.resources(), key=lambda request: request.created_at):
             with suppress(ResourceConflict, ResourceMissing):  # the watch will deliver the newer state
                 if not cluster and request.cluster not in self._sessions and request.phase is None:
@@ -171,9 +179,9 @@ class RecoveryController:
 
 
 class _RecoveryStatusWriter:
-    """Writes the status and events of one request, and keeps its latest version in `request`.
+    """Writes the status and the Kubernetes Events of one recovery request. This class is thread-safe.
 
-    The writer may be used from multiple threads.
+    `request` contains the latest known version of the resource.
     """
 
     def __init__(self, parts: RequestDependencies, request: RequestResource) -> None:
@@ -242,9 +250,9 @@ class _RecoveryStatusWriter:
 
 
 class _FinalCheckInterrupted(Exception):
-    """The process was stopped during the final check before a recovery.
+    """Raised if the process is stopped during the final check before a recovery starts.
 
-    Unlike `Cancelled`, this exception does not close the recovery, so the approval remains valid.
+    Unlike `Cancelled`, this exception does not mark the recovery as finished, so the plan remains approved.
     """
 
 
@@ -323,9 +331,10 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             )
 
     def _plan(self, session: RecoverySession) -> Plan:
-        """Assess the cluster and save a plan for approval, after blocking pod scheduling if `spec.hold` is set.
+        """Assess the cluster, and save a recovery plan for the user to approve.
 
-        The status details are updated after each step, so they are available even if planning fails.
+        If `spec.hold` is set, pod scheduling is blocked first. The details in the resource's status are updated after
+        each step, so they are available even if planning fails.
         """
         choice = parse_plan_choice(RecoveryPlanOptions(**self._spec.plan_options))
         require_tls_verification(session.target)
@@ -486,7 +495,8 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
 def _open_proposals(session: RecoverySession) -> DirectoryJournal:
     """Return the storage for plans that await approval.
 
-    It is separate from the recovery journals, in which any plan would be treated as a recovery to resume.
+    These plans are stored separately from the recovery journals, because a plan in a journal is treated as a recovery
+    that must be resumed.
     """
     return DirectoryJournal(recoveries_dir(session.state_dir, session.layout.cluster).with_name("proposals"))
 
@@ -533,7 +543,10 @@ def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: C
 
 
 def make_recovery_controller(parts: RequestDependencies, targets: Mapping[str, Target]) -> RecoveryController:
-    """Create the controller for the clusters that run in pods. Raises ConfigError if one has no state directory."""
+    """Create the recovery controller for the etcd clusters that run in pods.
+
+    Raises ConfigError if any of these clusters has no state directory configured.
+    """
     sessions: dict[str, RecoverySessionFactory] = {}
     for name, target in targets.items():
         plane = target.control_plane

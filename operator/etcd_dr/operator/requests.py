@@ -1,15 +1,16 @@
-"""The controller for EtcdSnapshot and EtcdDrill resources.
+"""The controller for EtcdSnapshot and EtcdDrill resources, which request snapshots and drills.
 
-One thread reconciles the resources, and a worker pool runs the requests. Reconciliation follows every change. It also
-runs every few seconds to handle expired TTLs, leadership changes and results that could not be written.
+One thread reconciles the resources, and a worker pool runs the requests. Reconciliation runs after every change to a
+resource. It also runs every few seconds to handle expired TTLs, leadership changes and results that could not be
+written.
 
-- Only a cluster's leader runs its requests and mirrors its snapshots. Any replica rejects requests for unknown
-  clusters.
-- A process claims a request with a conditional status update, so neither a stale read nor a second process can start it
-  again.
-- A result is written only while this process still has the claim, and is kept in memory during an API outage. If the
-  process exits, another process determines the outcome from the store.
-- Scheduled backups do not depend on this module. Failures are logged and retried.
+- Only the replica that leads a cluster runs the cluster's requests and mirrors its snapshots as resources. Any replica
+  can reject a request for an unknown cluster.
+- A process claims a request with a conditional status update. This prevents the request from being started twice,
+  whether by a second process or because of a stale cache.
+- A process writes a result only if it still holds the claim. During an API outage, it keeps the result in memory. If
+  the process exits, another process determines the outcome from the store.
+- Scheduled backups do not depend on this module. Failed operations are logged and retried.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ _MIN_WATCH_SECONDS = 1.0
 _STOP_SECONDS = 2.0
 _MAX_WRITE_ATTEMPTS = 3
 _KINDS = (RequestKind.SNAPSHOT, RequestKind.DRILL)
-"""EtcdRecovery resources are handled by operator/recoveries.py."""
+"""The resource kinds that this module handles. EtcdRecovery is handled by operator/recoveries.py."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,10 +89,10 @@ class RequestDependencies:
 
 
 class RequestWatch(BackgroundLoop):
-    """Keeps a cache of one kind of custom resource up to date by listing and watching.
+    """Lists and watches one kind of custom resource, and keeps the resources in a cache.
 
-    Each list reflects all earlier writes. API failures are retried with backoff. `on_change` is called after every
-    cache update and must not block.
+    The result of each list request includes all earlier writes. Failed API requests are retried with backoff.
+    `on_change` is called after every cache update and must not block.
     """
 
     def __init__(self, kind: RequestKind, parts: RequestDependencies, *, on_change: Callable[[], None]) -> None:
@@ -116,7 +117,7 @@ class RequestWatch(BackgroundLoop):
     def request_stop(self) -> None:
         """Signal the thread to stop, and interrupt the current watch.
 
-        A call that is still waiting for the start of its response cannot be interrupted.
+        A request cannot be interrupted until the API server has started to respond.
         """
         super().request_stop()
         with self._lock:
@@ -202,7 +203,10 @@ class SnapshotMirror:
             self._dirty.update(clusters or self._parts.controllers)
 
     def sync(self, resources: Sequence[RequestResource]) -> None:
-        """Synchronize all dirty clusters. A cluster stays dirty if its update fails."""
+        """Update the EtcdSnapshot resources of all clusters that are marked as dirty.
+
+        If the update fails for a cluster, the cluster stays marked so that the update is retried.
+        """
         with self._lock:
             dirty = sorted(self._dirty)
         for cluster in dirty:
@@ -465,7 +469,7 @@ class RequestController:
             thread.stop()
 
     def reconcile(self) -> None:
-        """Reconcile all cached resources once. Expected errors are counted instead of raised."""
+        """Reconcile all cached resources once. Expected errors are recorded in metrics instead of being raised."""
         try:
             self._runner.flush_results()
             if self._parts.section.requests:
@@ -514,9 +518,10 @@ class RequestController:
             self._runner.record_error(request, error)  # retry later, since only the store may have the outcome
 
     def _finish(self, request: RequestResource, action: RequestAction) -> None:
-        """Delete an expired request, or determine the outcome of a request whose process has exited.
+        """Delete an expired request, or record the outcome of a request that an exited process left unfinished.
 
-        This requires leadership, except that any replica may delete a request for an unknown cluster.
+        Only the replica that leads the request's cluster does this. If the cluster is unknown, any replica may delete
+        the request.
         """
         controller = self._parts.controllers.get(request.cluster)
         leadership = self._parts.leadership.work(request.cluster) if controller is not None else nullcontext(True)

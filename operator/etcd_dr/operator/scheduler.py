@@ -78,8 +78,8 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
     def _measure_clock_offset(self) -> float:
         """Return the offset of the wall clock from the monotonic clock, in seconds.
 
-        The measurement is repeated if the thread was paused between the two reads, since that would resemble a clock
-        change.
+        If the thread is paused between reading the two clocks, the measurement is repeated, because the pause would be
+        mistaken for a clock change.
         """
         while True:
             started_at = self._clock.monotonic()
@@ -89,7 +89,7 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
 
 
 class CronSlotTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has no type hints
-    """Fires once for each slot of a cron schedule, delayed by the slot's jitter."""
+    """A trigger that fires at each time in a cron schedule, after the jitter delay for that time."""
 
     __slots__ = ("schedule",)
 

@@ -1,7 +1,8 @@
 """Uploads recorded changes to the store as segments (see docs/concepts/point-in-time-recovery.md).
 
-Recordings are uploaded in order. A recording that started without a base snapshot is appended to the stored log if the
-two are continuous. Otherwise, it uses a recent snapshot or triggers a new one.
+Recordings are uploaded in order, and each needs a base snapshot to which its changes apply. If a recording has no base
+snapshot but continues the stored change log without a gap, it is appended to that log. If there is a gap, the uploader
+uses a recent snapshot as the base or takes a new snapshot.
 
 Events are logged once per state transition, not on every retry.
 """
@@ -40,7 +41,10 @@ _MAX_BACKOFF_SECONDS = 10.0
 _STOP_SECONDS = 3.0
 _BASE_TIME_TOLERANCE = timedelta(seconds=3)
 _BASE_SEARCH_INTERVAL_SECONDS = 5.0
-"""Searches for a base snapshot are rate-limited, because each one lists all snapshots and the change log."""
+"""The minimum time between searches for a base snapshot.
+
+Searches are rate-limited because each search lists all snapshots and the change log.
+"""
 _MIN_SNAPSHOT_INTERVAL_SECONDS = 60.0
 _MIN_SNAPSHOT_BACKOFF_SECONDS = 5.0
 _MAX_SNAPSHOT_BACKOFF_SECONDS = 900.0
@@ -168,9 +172,10 @@ class SegmentUploader(BackgroundLoop):
         self._status.close_gap(base.taken_at)
 
     def _take_snapshot(self, term: Term) -> bool:
-        """Try to take a base snapshot, and return False if one is in progress or the backoff has not elapsed.
+        """Try to take a base snapshot for the change log, and return whether a snapshot was taken.
 
-        Each snapshot reads the entire database, so attempts back off exponentially until a usable base exists.
+        Returns False if another snapshot is in progress or it is too early to retry. Because each snapshot reads the
+        entire database, the delay between attempts grows exponentially until a usable base snapshot exists.
         """
         now = self._scope.context.clock.monotonic
         if now() < self._next_snapshot_at:
@@ -195,7 +200,10 @@ class SegmentUploader(BackgroundLoop):
         revision: int,
         previous: PreviousSegment | None = None,
     ) -> None:
-        """Attach the writer to a base snapshot. `until` and `revision` give the position that is already stored."""
+        """Set the base snapshot of a recording, and update the recording status.
+
+        `until` and `revision` are the time and revision up to which the store already contains the cluster's data.
+        """
         writer.set_base(base_id, previous=previous)
         self._next_search_at = -inf
         self._next_snapshot_at = -inf
@@ -205,10 +213,11 @@ class SegmentUploader(BackgroundLoop):
         self._status.update(recording_id=base_id, covered_until=until, revision=revision)
 
     def _find_base_snapshot(self, first: RecordedBatch) -> Snapshot | None:
-        """Return the earliest snapshot that can serve as the base of a recording, or None.
+        """Return the earliest snapshot that can serve as the base of a recording, or None if there is none.
 
-        The snapshot must have been taken after the recording started, so that both share the same history. A few
-        seconds of tolerance allow for the scheduled snapshot that the operator takes at startup.
+        The snapshot must have been taken after the recording started, which ensures that both come from the same
+        cluster history. A snapshot from a few seconds earlier is also accepted, so that the scheduled snapshot taken at
+        operator startup can be used.
         """
         since = first.since - _BASE_TIME_TOLERANCE
         for snapshot in usable_bases(self._scope.read_catalog()):

@@ -1,17 +1,19 @@
 """Scheduled and on-demand snapshots of one cluster, including retries and retention.
 
-- The store determines whether a snapshot is due (domain/snapshots/schedule.py). Triggers only cause a check, so
-  repeated checks never duplicate a snapshot and a restart never skips one.
-- Only one snapshot runs at a time. A check that arrives during a snapshot is repeated a few seconds later.
-- A drill tests a stored snapshot if the operator can decrypt it, or else an unencrypted copy of the next snapshot.
-- Retention waits only a few seconds for a running verification or drill and is then postponed. This keeps the snapshot
-  threads, which all clusters share, available.
-- If the store is full, retention runs and the write is retried once. Otherwise, a full store would stop backups
+- When a trigger fires, the operator checks the store to determine whether a snapshot is due
+  (domain/snapshots/schedule.py). As a result, repeated checks do not duplicate snapshots, and restarts do not skip
+  them.
+- Only one snapshot runs at a time. If a trigger fires during a snapshot, the check is repeated a few seconds later.
+- A drill normally tests a stored snapshot. If the operator cannot decrypt that snapshot, the drill tests an unencrypted
+  copy of the next snapshot.
+- If a verification or drill is running, retention waits a few seconds and is then postponed. This avoids blocking the
+  snapshot threads, which all clusters share.
+- If the store is full, retention runs and the write is retried once, so that a full store does not stop backups
   permanently.
-- The lease holder takes the snapshot. A claim in the store guarantees one snapshot per schedule slot, even if the lease
-  moved while this process was paused (workflows/snapshots/slots.py).
-- If leases are unavailable, the previous leader has priority. The other replicas wait briefly if the store supports
-  conditional writes, or for the full lifetime of a claim if it does not.
+- The replica that holds the lease takes the snapshot. It also writes a claim to the store, which guarantees one
+  snapshot per scheduled time even if the replica lost the lease while it was paused (workflows/snapshots/slots.py).
+- If leases are unavailable, the other replicas wait for the previous leader to take the snapshot. They wait briefly if
+  the store supports conditional writes, and for the full lifetime of a claim if it does not.
 """
 
 from __future__ import annotations
@@ -83,10 +85,11 @@ _SCHEDULED = SnapshotRunOrigin("scheduled")
 
 
 class SnapshotRunner:
-    """Takes the snapshots of one cluster and applies retention. Public methods are thread-safe.
+    """Takes the snapshots of one cluster and applies the retention policy. Public methods are thread-safe.
 
-    The `before_retention` hook runs after a new snapshot is in the catalog, and can pin snapshots that are still
-    needed. If the store is too full to write a pin, the hook returns that snapshot's ID so that retention keeps it.
+    The `before_retention` hook runs after a new snapshot is added to the catalog. The hook can pin a snapshot to
+    protect it from deletion. If the pin cannot be written because the store is full, the hook returns the ID of the
+    snapshot to protect.
     """
 
     def __init__(self, scope: ClusterScope) -> None:
@@ -129,10 +132,11 @@ class SnapshotRunner:
         return acquired
 
     def retry_if_store_full(self, term: Term, write: Callable[[], _ResultT], *, is_saving: bool = False) -> _ResultT:
-        """Call `write` and return its result. If the store is full, free space and retry once.
+        """Call `write` and return its result. If the store is full, free up space and retry once.
 
-        Set `is_saving` only while holding the snapshot lock, which guarantees that this process is not uploading
-        another snapshot. If the store stays full, the error is re-raised with a hint on how to free more space.
+        Set `is_saving` only if the caller holds the snapshot lock, which guarantees that this process is not uploading
+        another snapshot. If the store is still full, the error is raised with a hint that explains how to free up more
+        space.
         """
         scope = self._scope
         try:
@@ -163,10 +167,11 @@ class SnapshotRunner:
         return snapshot
 
     def drill_on_demand(self, term: Term, origin: SnapshotRunOrigin, *, selector: str) -> DrillOutcome:
-        """Run a drill of the snapshot that `selector` specifies.
+        """Run a restore drill on the snapshot that `selector` specifies.
 
-        The selector `fresh` takes a new snapshot. An empty selector uses the latest verified snapshot if the operator
-        can decrypt it, and a new snapshot otherwise. Snapshot and drill errors propagate.
+        If the selector is `fresh`, a new snapshot is taken. If the selector is empty, the latest verified snapshot is
+        used, or a new snapshot is taken if the operator cannot decrypt that one. Errors from the snapshot or the drill
+        are raised to the caller.
         """
         ports = self._scope.tools(term.cancellation)
         if selector != "fresh":
@@ -234,7 +239,11 @@ class SnapshotRunner:
         return min(next_check_at, now + _RETENTION_RETRY_DELAY) if self._is_retention_pending else next_check_at
 
     def _claim_and_save(self, run: DueRun, schedule: CronSchedule, term: Term) -> datetime | None:
-        """Take the slot's snapshot and return None, or return the next check time if another replica has the slot."""
+        """Claim a scheduled run and take its snapshot.
+
+        Returns None if the snapshot was taken. If the run is left to another replica, returns the time at which to
+        check the schedule again.
+        """
         scope = self._scope
         now = self._scope.now()
         arbiter = self._scope.arbiter
@@ -293,9 +302,9 @@ class SnapshotRunner:
     def _save(
         self, term: Term, origin: SnapshotRunOrigin = _SCHEDULED, *, confirm: Callable[[Manifest], None] | None = None
     ) -> None:
-        """Take a snapshot, and run any deferred drill on its unencrypted copy.
+        """Take a snapshot. If a drill is pending, run the drill on an unencrypted copy of the snapshot.
 
-        `confirm` is called just before the manifest is written. It can raise Busy to discard the snapshot.
+        `confirm` is called just before the manifest is written, and can raise Busy to discard the snapshot.
         """
         hooks = SnapshotHooks(confirm=confirm)
         if not self._is_drill_pending:
@@ -361,16 +370,19 @@ class SnapshotRunner:
     def _last_taken_at(self, catalog: Catalog) -> datetime | None:
         """Return the time of the latest snapshot that counts toward the schedule.
 
-        Without a signing key, the operator's own snapshots are unsigned and must count, or it would take one every
-        minute. With a key, unsigned snapshots are ignored, so an attacker cannot suppress a run by planting a snapshot
-        in the store.
+        If the operator has a signing key, unsigned snapshots are ignored, so that an attacker cannot suppress a
+        scheduled run by adding a snapshot to the store. If it has no signing key, unsigned snapshots count, because
+        ignoring its own snapshots would make the operator take a new snapshot every minute.
         """
         if not self._scope.store.signatures.public_key:
             catalog = catalog.with_trusted([str(snapshot.id) for snapshot in catalog.unsigned])
         return catalog.last_taken_at(now=self._scope.now())
 
     def _record_failure(self, error: EtcdDrError | None, schedule: CronSchedule) -> datetime | None:
-        """Record a failed run and return the retry time, so that a daily snapshot does not wait until the next day."""
+        """Record that a scheduled snapshot failed, and return the time at which to retry it.
+
+        Without this retry, a failed daily snapshot would not be attempted again until the next day.
+        """
         if error is None or isinstance(error, Cancelled):
             return None
         scope = self._scope
@@ -385,7 +397,10 @@ class SnapshotRunner:
         return next_check_at
 
     def _run_retention(self, catalog: Catalog, term: Term) -> Catalog:
-        """Apply retention and return the updated catalog. A retention failure does not fail the snapshot."""
+        """Apply the retention policy and return the updated catalog.
+
+        If retention fails, the snapshot that was just taken still counts as successful.
+        """
         scope = self._scope
         protected_id = self.before_retention(term)
         catalog = scope.state.catalog or catalog
@@ -395,10 +410,10 @@ class SnapshotRunner:
         return scope.state.catalog or catalog
 
     def _free_space(self, term: Term, *, is_saving: bool) -> tuple[RetentionOutcome | None, bool]:
-        """Delete incomplete uploads and expired snapshots. Return the retention outcome and whether space was freed.
+        """Free up space in the store by deleting incomplete uploads and expired snapshots.
 
-        If nothing was deleted, further attempts are skipped for about a minute, because the change log uploader retries
-        every few seconds.
+        Returns the retention outcome and whether any space was freed. If nothing could be deleted, this method does
+        nothing for about the next minute, because the change log uploader would trigger it again every few seconds.
         """
         scope = self._scope
         now = self._scope.context.clock.monotonic
@@ -437,7 +452,10 @@ class SnapshotRunner:
     def _apply_retention(
         self, catalog: Catalog, term: Term, *, protected_id: SnapshotId | None, is_full: bool = False
     ) -> RetentionOutcome | None:
-        """Apply retention with `protected_id` treated as pinned. Return None if it fails without an outcome."""
+        """Apply the retention policy, but keep the snapshot `protected_id` as if it were pinned.
+
+        Returns the outcome, or None if retention failed before producing a result.
+        """
         scope = self._scope
         outcome = None
         if protected_id is not None:
@@ -461,9 +479,9 @@ class SnapshotRunner:
         return outcome
 
     def _is_store_full(self, error: EtcdDrError) -> bool:
-        """Return whether an out-of-space error concerns the store.
+        """Return whether an out-of-space error means that the store is full.
 
-        A directory store may share a disk with scratch files.
+        If the store is a local directory, this includes errors about temporary files on the same file system.
         """
         section = self._scope.target.require_store().directory
         if isinstance(error, StoreFull) or section is None:

@@ -13,10 +13,10 @@ _RETRY_SECONDS = 30.0
 
 
 class StatusExchange:
-    """Publishes the cluster status on the leader and applies it on standby replicas.
+    """Shares the leader's status of each cluster with the standby replicas.
 
-    The methods run in the thread that renews the leases, so they must not block. `refresh` schedules a read of a
-    cluster's store.
+    The methods must not block, because they run in the thread that renews the leases. The `refresh` callback schedules
+    a read of a cluster's store.
     """
 
     def __init__(self, board: StatusBoard, *, clock: Clock, refresh: Callable[[str], object]) -> None:
@@ -42,7 +42,10 @@ class StatusExchange:
         return status.encode()
 
     def follow(self, cluster: str, text: str) -> None:
-        """Apply the status of a cluster that another replica leads. Older releases publish an empty text."""
+        """Update the local state of a cluster from the status that the leader replica published.
+
+        `text` is the encoded status. It is empty if the leader runs an older release.
+        """
         status = LeaderStatus.decode(text)
         state = self._board.of(cluster)
         if status is None:
@@ -67,8 +70,8 @@ class StatusExchange:
     def _needs_refresh(self, state: ClusterState, status: LeaderStatus) -> bool:
         """Return whether the leader's status indicates that this replica should read the store again.
 
-        Each new digest triggers only one read, because replicas with different settings may never compute the same
-        digest.
+        The status includes a digest of the store's contents. The store is read only once each time that digest changes,
+        because a replica with different settings may never compute the same digest as the leader.
         """
         previous = self._previous.get(state.cluster, LeaderStatus())
         if not status.can_read_store:

@@ -1,9 +1,10 @@
-"""Check whether this process can store snapshots, for `/readyz` and `/storez`.
+"""Checks whether this process can store snapshots. `/readyz` and `/storez` report the result.
 
-- A store is *usable* after it has passed one check, and stays usable: a later outage does not make the pod unready.
-- A wrong endpoint looks like an outage, so a new pod waits until the store responds. A container that restarts during
-  an outage does not wait. It finds the marker file that its predecessor left in the scratch directory, which lives as
-  long as the pod.
+- A store is considered *usable* once it has passed a check. If the store has an outage later, the pod stays ready.
+- A new pod does not become ready until the store responds, because a wrong endpoint cannot be distinguished from an
+  outage.
+- After a successful check, a marker file is written to the scratch directory, which lasts as long as the pod. If the
+  container restarts during an outage, it finds the marker and does not wait for the store.
 - Checks repeat until the store is usable. After that, only a request to `/storez` starts a check.
 """
 
@@ -27,7 +28,10 @@ from etcd_dr.operator.status import ClusterState
 from etcd_dr.workflows.clusters import read_marker
 
 CHECK_INTERVAL = timedelta(seconds=10)
-"""The shortest time between two checks of one cluster's store. Anyone who can reach `/storez` can start a check."""
+"""The minimum time between two checks of a cluster's store.
+
+Checks are rate-limited because anyone who can reach `/storez` can start a check.
+"""
 
 
 class StoreCheck:
@@ -37,14 +41,17 @@ class StoreCheck:
         self._scope = scope
         self.is_usable = False
         self.failure: Failure | None = None
-        """The result of the last check. None if it passed, or if no check has finished."""
+        """The failure from the last check, or None if that check passed or no check has finished yet."""
         self.on_repaired: Callable[[], object] = lambda: None
         self._lock = Lock()
         self._latest: Future[Failure | None] | None = None
         self._finished_at = 0.0
 
     def start(self, pool: ThreadPoolExecutor) -> Future[Failure | None]:
-        """Start a check in `pool`, or return the check that is still running or has finished recently."""
+        """Start a check of the store in `pool`, and return its future.
+
+        If a check is still running or finished recently, its future is returned and no new check is started.
+        """
         with self._lock:
             if self._latest is None or (self._latest.done() and self._is_result_outdated()):
                 self._latest = pool.submit(self.run)

@@ -25,9 +25,10 @@ _RESTARTED = "the member was restarted after its node was inspected"
 class UpgradeReadinessJob:
     """Evaluates whether a cluster is ready for the next minor version of etcd. This class is thread-safe.
 
-    The report is updated after each health check. If node access is configured, a separate job inspects the nodes every
-    six hours and after a member restarts, since a restart can invalidate the results. An inaccessible node is only a
-    warning, because the operator's pod often has the configuration but not the credentials.
+    The readiness report is updated after each health check. If node access is configured, a separate job inspects the
+    nodes every six hours. It also runs after a member restarts, because a restart can invalidate the results. If a node
+    cannot be accessed, only a warning is reported, because the operator's pod often lacks the credentials for the
+    configured nodes.
     """
 
     def __init__(self, scope: ClusterScope) -> None:
@@ -90,7 +91,10 @@ class _NodeInspectionResults:
 
 
 def _describe_member(row: ListedMember, nodes: _NodeInspectionResults) -> MemberUpgradeFacts:
-    """Describe a member, including the results from its node unless the member has restarted since the inspection."""
+    """Return the information about a member that the upgrade check needs.
+
+    The results of the last node inspection are included, unless the member has restarted since then.
+    """
     node = nodes.by_member.get(row.member.id)
     if node is not None and nodes.at is not None and _has_restarted(row, since=nodes.at):
         return survey_without_node(row, _RESTARTED)

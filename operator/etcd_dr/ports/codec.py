@@ -22,7 +22,10 @@ class Encoder(Protocol):
 
     @property
     def stages(self) -> tuple[StageFacts, ...]:
-        """The stages that `encode` applies, in order, for the manifest. Empty if the data is stored unchanged."""
+        """The stages that `encode` applies, in order, as recorded in the manifest.
+
+        The tuple is empty if the data is stored unchanged.
+        """
 
     def encode(self, chunks: Iterator[bytes], write: Write) -> None:
         """Encode the chunks and pass the output to `write`."""
@@ -36,15 +39,17 @@ class Decoder(Protocol):
         """Whether any private key is available for decryption."""
 
     def file_key(self, head: bytes, *, subject: str) -> bytes:
-        """Return the age file key of the object that starts with `head`. The key decrypts only that object.
+        """Return the age file key of the encrypted object whose first bytes are `head`.
 
-        Raises UnsupportedFormat if no available identity can export the key, even though `decode` may still work.
+        The key decrypts only that object. Raises UnsupportedFormat if none of the available identities can export the
+        key. In that case, `decode` may still be able to decrypt the object.
         """
 
     def decompress(self, chunks: Iterator[bytes], *, stage: StageFacts, subject: str) -> Iterator[bytes]:
-        """Yield the output of one compression stage, unbuffered and without a size limit.
+        """Decompress `chunks` and yield the output, without buffering it or limiting its size.
 
-        Raises SnapshotDamaged or UnsupportedFormat after yielding the output of all earlier chunks.
+        If a chunk cannot be decompressed, the output of all earlier chunks is yielded before SnapshotDamaged or
+        UnsupportedFormat is raised.
         """
 
     def decode(

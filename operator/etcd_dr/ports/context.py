@@ -45,10 +45,10 @@ class Cancellation(Protocol):
         """A human-readable reason such as "SIGTERM", or an empty string before cancellation."""
 
     def on_cancel(self, callback: Callable[[], object]) -> AbstractContextManager[None]:
-        """Register a cancellation callback for the duration of the context, to interrupt a blocking call.
+        """Return a context manager that calls `callback` on cancellation, to interrupt a blocking call.
 
-        The callback runs once, from another thread, or immediately if cancellation was already requested. It must
-        return quickly and must not raise.
+        The callback normally runs in another thread. If cancellation was already requested, it runs immediately. It
+        runs only once, must return quickly and must not raise exceptions.
         """
 
 
@@ -94,7 +94,7 @@ class Context:
     progress: Progress
     cancellation: Cancellation
     fail_fast: bool = False
-    """Whether a user is waiting for a quick result, so that an unreachable address should fail fast."""
+    """Whether connections to unreachable addresses should fail quickly, because a user is waiting."""
 
     def with_cancellation(self, cancellation: Cancellation) -> Context:
         return replace(self, cancellation=cancellation)

@@ -38,8 +38,9 @@ Write = Callable[[bytes], object]
 class MemberFiles(Protocol):
     """Read-only, lock-free access to the files of a running or stopped member.
 
-    Files are identified by their names in `member/snap` or the WAL directory. All calls share the timeout that was
-    specified when the files were opened. Failures raise NodeError over a shell and EtcdError through Talos.
+    Files are identified by their names in `member/snap` or the WAL directory. The timeout that was specified when the
+    files were opened applies to all calls together. A failed call raises NodeError if the node is accessed through a
+    shell, or EtcdError if it is accessed through Talos.
     """
 
     @property
@@ -55,9 +56,11 @@ class MemberFiles(Protocol):
         """Return up to `limit_bytes` of a file. The preallocated space at the end of a WAL file is omitted."""
 
     def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
-        """Return the offset of the last `V2_MARKERS` match in each WAL file that has a match, in file order.
+        """Search WAL files for `V2_MARKERS`, and return the offset of the last match in each file.
 
-        An offset is None if it is unknown. If searching is no faster than reading the files, all files are returned.
+        The result is in file order and omits files without a match. An offset is None if it is unknown. If an
+        implementation cannot search the files faster than the caller could read them, it returns every file as a
+        possible match.
         """
 
 
@@ -72,10 +75,12 @@ class InspectableNode(Protocol):
         """A human-readable location, such as `ssh root@10.0.0.4` or `local /var/tmp/demo/m1`."""
 
     def inspect(self, *, deadline: float) -> NodeReport:
-        """Return the node's current state, including any problems. Raises an error only if the node is unreachable.
+        """Return the node's current state, including any problems.
 
-        This has one side effect. If the files of a running etcd were deleted, its directories are recreated empty.
-        Otherwise, etcd would exit within 30 seconds, and the files that it still has open would be lost.
+        Raises an error only if the node is unreachable.
+
+        If the files of a running etcd were deleted, this method also recreates its directories, empty. Without those
+        directories, etcd would exit within 30 seconds, and the deleted files that it still has open would be lost.
         """
 
 
@@ -96,17 +101,18 @@ class Node(InspectableNode, Protocol):
     def free_disk_bytes(self, *, deadline: float) -> int | None:
         """Return the free space on the data directory's file system, or None if it is unknown.
 
-        Raises NodeFault if `member` or the WAL directory is a mount point, because it could not be moved aside.
+        Raises NodeFault if the `member` directory or the WAL directory is a mount point, because a recovery must be
+        able to rename these directories.
         """
 
     def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
         """Stop the components that write to etcd, and keep them stopped across reboots.
 
-        Dependent components, such as kube-scheduler and kube-controller-manager, are stopped too. Otherwise, they would
-        back off and later resume with stale caches.
+        Dependent components, such as kube-scheduler and kube-controller-manager, are stopped too. If they kept running,
+        they would back off and later resume with stale caches.
 
-        Returns the names of the components that were running or were meant to run, such as a failed unit or a static
-        pod with a manifest. Repeated calls return the same names.
+        Returns the names of the components that were running or were configured to run, including failed systemd units
+        and static pods that have a manifest. Repeated calls return the same names.
         """
 
     def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
@@ -116,7 +122,7 @@ class Node(InspectableNode, Protocol):
         """Start only the components that write to etcd directly. Their dependents stay stopped until `lift_fence`."""
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
-        """Return the last log lines, if any, of a component whose name `fence_writers` returned."""
+        """Return the last log lines of a component. `name` is one of the names that `fence_writers` returned."""
 
     def restart_kubelet(self, *, deadline: float) -> bool:
         """Restart the kubelet so that it reloads its state. Returns False if the platform has no kubelet.
@@ -132,9 +138,10 @@ class Node(InspectableNode, Protocol):
         """
 
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
-        """Stop etcd, keep it stopped, and wait for its process to exit.
+        """Stop etcd, prevent it from restarting, and wait for its process to exit.
 
-        Returns whether etcd was running or was meant to run before the first call.
+        Returns whether etcd was running or was configured to run. Repeated calls return the same result as the first
+        call.
         """
 
     def is_etcd_running(self, *, deadline: float) -> bool: ...
@@ -144,11 +151,11 @@ class Node(InspectableNode, Protocol):
     ) -> None:
         """Start etcd and wait until its process exists, without checking that it serves requests.
 
-        `joins` maps all member names, including this member's, to peer URLs. If it is given, etcd is configured to join
-        that cluster until `restore_launch_settings` is called. etcd ignores these settings once it has data. An etcd
-        that is already running is not changed, so stop it first.
+        `joins` maps the names of all members, including this member, to their peer URLs. If `joins` is given, etcd is
+        configured to join that cluster. These settings remain until `restore_launch_settings` is called, but etcd
+        ignores them once it has data. They are not applied if etcd is already running, so stop etcd first.
 
-        Raises NodeFault without starting etcd if it is configured with --force-new-cluster.
+        If etcd is configured with --force-new-cluster, this method raises NodeFault instead of starting it.
         """
 
     def restore_launch_settings(self, *, recovery_id: str, deadline: float) -> None:
@@ -166,16 +173,17 @@ class Node(InspectableNode, Protocol):
     def read_database(self, write: Write, *, deadline: float) -> None:
         """Stream the raw `member/snap/db` file to `write`, without a checksum trailer.
 
-        etcd must be stopped, unless its files were deleted while it was running. In that case, do not stop etcd. The
-        file that it still has open is the last copy on this node, and this method streams that file.
+        Normally, etcd must be stopped first. However, do not stop etcd if its files were deleted while it was running.
+        In that case, this method streams the deleted file that etcd still has open, which is the last copy on this
+        node.
         """
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
-        """Move `member` and any separate WAL directory to backup paths. etcd must be stopped.
+        """Move the `member` directory and any separate WAL directory to backup paths. etcd must be stopped.
 
-        The backup is next to the data directory, or inside it if the data directory is a mount point. Other files, such
-        as certificates or a --config-file, stay in place. Data that this recovery installed, or that appeared after an
-        earlier move, is never moved.
+        The backup is created next to the data directory, or inside it if the data directory is a mount point. Other
+        files, such as certificates and etcd's configuration file, stay in place. If the call is repeated, it does not
+        move data that this recovery installed or that was created after the first call.
 
         Returns the backup path, or None if there was nothing to move.
         """
@@ -189,9 +197,10 @@ class Node(InspectableNode, Protocol):
         """
 
     def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
-        """Undo `place_data` and `set_data_aside`, and return whether any data was restored.
+        """Undo `place_data` and `set_data_aside`, and return whether any original data was restored.
 
-        The installed data is kept with the suffix `-abandoned`. etcd must be stopped.
+        The data that `place_data` installed is renamed with the suffix `-abandoned` instead of being deleted. etcd must
+        be stopped.
         """
 
     def member_files(self, *, deadline: float) -> MemberFiles:
@@ -209,15 +218,15 @@ class Node(InspectableNode, Protocol):
     def replace_file(self, path: str, body: bytes, *, mode: int, recovery_id: str, deadline: float) -> bool:
         """Replace a file atomically, and keep the original next to it as a backup.
 
-        The new file gets the owner and mode of the original, or `mode` if there is no original. Returns False if the
-        contents are identical or the file was already replaced. Raises NodeFault if the file changed after an earlier
-        call.
+        The new file gets the owner and mode of the original. If there is no original, the file is created with `mode`.
+        Returns False if the file already contains `body` or was already replaced. Raises NodeFault if the file was
+        modified after an earlier call replaced it.
         """
 
     def revert_file(self, path: str, *, recovery_id: str, deadline: float) -> bool:
         """Undo `replace_file`, and return whether anything was reverted.
 
-        The replacement is kept with the suffix `-abandoned`.
+        The file that `replace_file` wrote is renamed with the suffix `-abandoned` instead of being deleted.
         """
 
     def close(self) -> None:
@@ -233,10 +242,11 @@ class FetchingNode(Protocol):
         """The minimum database size for which a direct download is worthwhile."""
 
     def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
-        """Install a data directory like `Node.place_data`, sending only its differences from the downloaded snapshot.
+        """Install a data directory like `Node.place_data`, but let the node download the snapshot from the store.
 
-        Returns the number of database bytes sent, or None if the data was already installed. The installation is
-        atomic, so the caller can fall back to `place_data` after any EtcdDrError.
+        Only the differences between `source` and the snapshot are sent to the node. Returns the number of database
+        bytes sent, or None if the data was already installed. The installation is atomic, so the caller can fall back
+        to `place_data` after any EtcdDrError.
         """
 
 
@@ -247,17 +257,18 @@ class ControlPlane(InspectableControlPlane, Protocol):
     def nodes(self) -> Sequence[Node]: ...
 
     def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:
-        """Prevent the platform from starting etcd in recreated pods. Running members are not affected.
+        """Block pod scheduling, so that etcd does not start in recreated pods. Running members are not affected.
 
-        If `stops_failing` is true, a crash-looping etcd is not restarted either. Returns False if scheduling was
-        already blocked or the platform needs no block. `stop_etcd` and `start_etcd` apply the block automatically.
+        If `stops_failing` is true, crash-looping members are also prevented from restarting. Returns False if
+        scheduling was already blocked or does not need to be blocked on this platform. `stop_etcd` and `start_etcd`
+        block scheduling automatically.
         """
 
     def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
-        """Unblock pod scheduling without restarting running members, and return the nodes that were blocked.
+        """Unblock pod scheduling, and return the names of the pods that were waiting to be scheduled.
 
-        If any node is blocked, the block remains unless `starts_waiting` is true. Such nodes may have no data and could
-        bootstrap an empty cluster.
+        Running members are not restarted. If any pod is waiting and `starts_waiting` is false, scheduling stays
+        blocked, because a waiting pod may have no data and could bootstrap an empty cluster.
         """
 
     def close(self) -> None: ...
@@ -272,12 +283,12 @@ class DiagnosableNode(Protocol):
     def examine(self, *, reads_log: bool = False, deadline: float) -> NodeReport:
         """Collect diagnostics without changing the node.
 
-        If `reads_log` is true, the WAL is also checked for entries that affect an upgrade. Failures are recorded in the
-        report along with partial results, so only Cancelled is raised.
+        If `reads_log` is true, the WAL is also checked for entries that affect an upgrade. If a step fails, the report
+        contains the error and any partial results. The only exception that this method raises is Cancelled.
         """
 
     def close(self) -> None:
-        """Close the connection. Safe to call twice, and while another call is hanging."""
+        """Close the connection. It is safe to call this method twice, or while another call is blocked."""
 
 
 class TalosNode(Protocol):
@@ -302,9 +313,10 @@ class TalosNode(Protocol):
         """Return the member's status. The cluster ID and revision are 0, because Talos does not report them."""
 
     def etcd_members(self, *, local: bool, deadline: float) -> tuple[Member, ...]:
-        """Return the members, sorted by ID.
+        """Return the etcd members, sorted by ID.
 
-        If `local` is true, the list is this node's own view. Otherwise, it comes from any member that has quorum.
+        If `local` is true, the list comes from this node's own member. If it is false, the list can come from any
+        member that has quorum.
         """
 
     def etcd_alarms(self, *, deadline: float) -> tuple[Alarm, ...]: ...
@@ -354,9 +366,10 @@ class TalosAdmin(TalosNode, Protocol):
         """Upload a snapshot for `bootstrap`. It remains on the node until a restore consumes it."""
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
-        """Bootstrap a cluster on this node.
+        """Bootstrap an etcd cluster on this node, from the uploaded snapshot if `recover` is true.
 
-        The call returns before the restore runs, so monitor the etcd service for the result.
+        The call returns before Talos restores the snapshot, so the caller must monitor the etcd service to learn the
+        result.
         """
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
@@ -381,24 +394,28 @@ class TalosFleet(Protocol):
     """The control-plane nodes of a Talos cluster."""
 
     def nodes(self) -> Sequence[str]:
-        """Return the node addresses. If none are configured, this queries the cluster."""
+        """Return the addresses of the nodes. If no addresses are configured, they are queried from the cluster."""
 
     def open(self, address: str) -> TalosAdmin:
-        """Return a client for one node without waiting for it to connect. The caller must close it.
+        """Return a client for one node without waiting for it to connect. The caller must close the client.
 
-        The talosconfig is reloaded each time, because it is renewed every few hours in a pod. Raises ConfigError if it
-        cannot be used.
+        The talosconfig file is reloaded on each call, because a talosconfig that is mounted in a pod is renewed every
+        few hours. Raises ConfigError if the file cannot be used.
         """
 
 
 class PortProbe(Protocol):
-    """Probes TCP ports, sending at most a TLS handshake and verifying no certificates.
+    """Probes TCP ports. A probe sends nothing except a TLS handshake, and does not verify certificates.
 
-    Failures are not raised. They are returned with an error code such as `etcd.unreachable` or `etcd.tls`.
+    If a probe fails, it returns an error code such as `etcd.unreachable` or `etcd.tls` instead of raising an exception.
     """
 
     def is_open(self, host: str, port: int, *, deadline: float) -> ProbeResult[bool]:
         """Return True if the port accepts a connection, or False if the connection is refused."""
 
     def authority(self, host: str, port: int, *, deadline: float) -> ProbeResult[str]:
-        """Return the authority key identifier of the port's certificate in hex, or else the issuer's name."""
+        """Return an identifier of the CA that issued the certificate presented on a port.
+
+        The result is the authority key identifier in hex, or the issuer's name if the certificate has no such
+        identifier.
+        """

@@ -13,13 +13,22 @@ class NodeInspector(Protocol):
     """Inspects nodes and queries their members. Every method may raise Cancelled."""
 
     def inspect_this_host(self) -> DiscoveredNode | None:
-        """Return this machine as a node, or None if no static pod or unit for etcd is readable here."""
+        """Inspect the local machine, or return None if it has no readable etcd static pod or systemd unit."""
 
     def inspect(self, node: DiscoveredNode) -> DiscoveredNode:
-        """Log in to a node and return it with its setup, or with the error that prevented reading it."""
+        """Log in to a node, read how etcd is set up there, and return the node with that information.
+
+        If the setup cannot be read, the returned node contains the error instead.
+        """
 
     def members_on_disk(self, node: DiscoveredNode) -> Sequence[Member]:
-        """Return the member list in an inspected node's database, or else its --initial-cluster."""
+        """Return the member list from the database of an inspected node.
+
+        If that list is unavailable, the members are taken from etcd's --initial-cluster setting.
+        """
 
     def member_lists(self, nodes: Sequence[DiscoveredNode]) -> Sequence[Sequence[Member]]:
-        """Return the member list of each member that responds, on these nodes or at the configured endpoints."""
+        """Query the members on these nodes or at the configured endpoints, and return their member lists.
+
+        Members that do not respond are skipped.
+        """

@@ -1,12 +1,12 @@
 """Protocols for querying, administering and watching individual etcd members.
 
 - `deadline` is a timeout in seconds for the entire call.
-- Retrying requests is up to the caller. A connection is retried only if it fails before any response, because an
-  address can lead to several members.
+- The caller is responsible for retrying requests. The only automatic retry is for a connection that fails before any
+  response arrives, because the same address may reach a different member on the next attempt.
 - All methods are thread-safe.
 - Operations that modify the cluster have a separate protocol, so that read-only code cannot call them.
-- Changes are serialized `mvccpb.Event` messages without the previous value. Consume them promptly, because the member
-  buffers unread events in memory.
+- Watches deliver changes as serialized `mvccpb.Event` messages, which omit the key's previous value. Consume the events
+  promptly, because the member buffers unread events in memory.
 """
 
 from __future__ import annotations
@@ -56,11 +56,12 @@ class SnapshotStream(Protocol):
     The stream keeps a read transaction open on the member, so always exit its context promptly.
 
     - The request is sent when iteration starts. Chunks arrive in order, and errors are the same as for `EtcdMember`.
-    - `stall_deadline` limits the wait for one message. `total_deadline` counts from the creation of the stream and
-      includes the consumer's time. Both are in seconds and raise MemberTimeout.
-    - The content is not validated, because the snapshot pipeline does that for all sources.
-    - It is always safe to exit the context or to call `cancel` from another thread. Pending and later iteration then
-      raises Cancelled.
+    - `stall_deadline` limits the wait for each message. `total_deadline` limits the time since the stream was created,
+      including the time that the caller spends processing chunks. Both are in seconds, and MemberTimeout is raised if
+      either is exceeded.
+    - The content is not validated here, because the snapshot pipeline validates it for all sources.
+    - It is always safe to exit the context or to call `cancel` from another thread. After that, any pending or new read
+      from the stream raises Cancelled.
     """
 
     def __enter__(self) -> Self: ...
@@ -98,11 +99,13 @@ class EtcdMember(Protocol):
     def endpoint(self) -> str: ...
 
     def pin(self, member_id: int | None) -> None:
-        """Send all later requests only to this member, even through a load balancer or after reconnecting.
+        """Send all later requests only to the given member, even through a load balancer or after reconnecting.
 
-        Call this before any request that is meant for a specific member. It does no I/O. If the endpoint leads only to
-        other members, requests are not sent and raise MemberUnreachable with the reason `wrong-member`. If it is a gRPC
-        proxy, they raise EtcdError with the reason `proxy`. None removes the restriction.
+        Call this method before any request that is meant for a specific member, and pass None to remove the
+        restriction. The method itself performs no I/O.
+
+        If the member cannot be reached through the endpoint, later requests are not sent and raise MemberUnreachable
+        with the reason `wrong-member`. If the endpoint is a gRPC proxy, they raise EtcdError with the reason `proxy`.
         """
 
     def status(self, *, deadline: float) -> MemberStatus: ...
@@ -139,9 +142,10 @@ class EtcdMember(Protocol):
         """
 
     def first_key(self, *, since: bytes, deadline: float) -> bytes | None:
-        """Return the first live key at or after `since` using a linearizable read, or None if there is no such key.
+        """Return the first live key that sorts at or after `since`, or None if there is no such key.
 
-        etcd scans all following keys, so the cost and required permissions are the same as for `count_keys`.
+        The read is linearizable. etcd scans all keys after `since`, so the cost and the required permissions are the
+        same as for `count_keys`.
         """
 
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream: ...
@@ -196,19 +200,21 @@ class EtcdAdmin(Protocol):
         """Promote a learner to a voting member.
 
         Raises EtcdError with the reason `not-ready` if the learner has not caught up, `not-learner` if it is already a
-        voter, or `not-found`.
+        voter, or `not-found` if the member does not exist.
         """
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
         """Remove a member from the cluster.
 
-        Raises EtcdError with the reason `not-found`, or `unhealthy` if too few started members would remain.
+        Raises EtcdError with the reason `not-found` if the member does not exist, or `unhealthy` if too few started
+        members would remain.
         """
 
     def update_member(self, member_id: int, peer_urls: Sequence[str], *, deadline: float) -> None:
         """Change a member's peer URLs.
 
-        Raises EtcdError with the reason `not-found`, or `exists` if another member has one of the URLs.
+        Raises EtcdError with the reason `not-found` if the member does not exist, or `exists` if another member already
+        uses one of the URLs.
         """
 
     def disarm(self, alarm: Alarm, *, deadline: float) -> None:
@@ -266,15 +272,16 @@ class MemberProbe(Protocol):
     def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
         """Request /livez, /metrics, /debug/vars, /version, /health and /readyz over one connection.
 
-        `url` is a client or metrics URL. The paths that need quorum are requested last, so that they cannot use up the
-        timeout of the others. The result includes the server's certificate even if it failed verification.
+        `url` is a client or metrics URL. The paths that need quorum are requested last, because they may block until
+        the shared timeout expires. The result includes the server's certificate even if the certificate failed
+        verification.
         """
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
-        """Return the certificate that a TLS port presents, labeled with `role`, even if it fails verification.
+        """Return the certificate that a TLS port presents, even if the certificate fails verification.
 
-        The result is an `etcd.tls` failure if the port does not use TLS or rejects the client before presenting a
-        certificate. An `http://` URL is not probed.
+        The certificate is labeled with `role`. The result is an `etcd.tls` failure if the port does not use TLS or
+        rejects the client before presenting a certificate. An `http://` URL is not probed.
         """
 
     def addresses(self, url: str) -> tuple[str, ...]:
@@ -360,12 +367,15 @@ class ChangeFeed(Protocol):
     """An open watch on all keys.
 
     The feed yields complete revisions in order and without gaps. A transaction is one revision with several events. The
-    watch requires a leader, so a partitioned member causes an error instead of appearing idle. Only one thread may
-    iterate, but the other methods are thread-safe.
+    watch requires the member to have a leader, so that a network partition causes an error and is not mistaken for an
+    idle cluster. Only one thread may iterate over the feed, but the other methods are thread-safe.
 
-    Iteration ends only with an exception: an `EtcdMember` error, Cancelled after `cancel`, or RevisionUnavailable. The
-    reason for RevisionUnavailable is `compacted`, `future` (the cluster was restored to an earlier revision) or
-    `missing` (the revision in `context["revision"]` was skipped).
+    Iteration continues until one of these exceptions is raised:
+
+    - Cancelled, after `cancel` is called.
+    - RevisionUnavailable, with the reason `compacted`, `future` (the cluster was restored to an earlier revision) or
+      `missing` (the revision in `context["revision"]` was skipped).
+    - Any other error that `EtcdMember` raises.
     """
 
     @property
@@ -378,10 +388,10 @@ class ChangeFeed(Protocol):
     def __iter__(self) -> Iterator[ReceivedChanges]: ...
 
     def position(self, *, deadline: float) -> ClusterPosition:
-        """Return the cluster's current position using a linearizable read.
+        """Return the cluster's current revision and Raft position, using a linearizable read.
 
-        Once the feed reaches that revision, it has delivered every write made before this call. Raises the same errors
-        as `EtcdMember.read`.
+        Once the feed reaches the returned revision, it has delivered every write made before this call. Raises the same
+        errors as `EtcdMember.read`.
         """
 
     def granted_seconds(self, lease_id: int, *, deadline: float) -> int:

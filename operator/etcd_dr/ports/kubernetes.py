@@ -72,7 +72,7 @@ class ApiServer(Protocol):
     def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
         """Describe the control-plane nodes that are not ready or are missing from the `kubernetes` Service.
 
-        Kubelet reports up to revision `since` are considered stale.
+        A node counts as ready only if its kubelet has reported after revision `since`.
         """
 
     def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
@@ -85,11 +85,11 @@ class ApiServer(Protocol):
         """Return the readiness of the nodes and the pending certificate signing requests."""
 
     def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
-        """Advance a test that runs a pod in a new namespace by one step, and return its status.
+        """Perform the next step of a test that runs a pod in a new namespace, and return the test's status.
 
         The test exercises kube-controller-manager (which creates the service account), kube-scheduler and a kubelet.
-        The pod prefers this server's node, because other kubelets may still be reconnecting. It uses an image that the
-        control-plane nodes already have.
+        The pod is scheduled on this API server's node if possible, because the kubelets on other nodes may still be
+        reconnecting. The pod uses an image that the control-plane nodes already have.
         """
 
     def delete_trial(self, name: str, *, deadline: float) -> None:
@@ -101,13 +101,14 @@ class ApiServer(Protocol):
 class ObjectServer(Protocol):
     """Reads and restores Kubernetes objects with the user's credentials.
 
-    - The client is thread-safe and has connections for 16 threads.
-    - Request bodies are sent in their stored encoding, and responses are parsed JSON.
-    - A dry run includes admission and needs the same permissions as a real request, but persists nothing.
-    - ApiSlow affects only one object. A write that raises it may have been applied, so read the object to check.
-    - ApiUnreachable without `context["status"]` means that the server is down.
-    - A request is retried if a busy server specifies a delay or the connection breaks. If an earlier attempt of a write
-      was applied, the retry raises ResourceConflict with `context["attempts"]`.
+    - The client is thread-safe and has enough connections for 16 threads.
+    - Request bodies are sent in the encoding in which etcd stored them. Responses are returned as parsed JSON.
+    - A dry run goes through admission control and needs the same permissions as a real request, but persists nothing.
+    - An ApiSlow error affects only one object. If a write raises ApiSlow, read the object to check whether the write
+      was applied.
+    - An ApiUnreachable error without `context["status"]` means that the server is down.
+    - A request is retried if the connection breaks, or if a busy server specifies a retry delay. If an earlier attempt
+      of a write was already applied, the retry raises ResourceConflict with `context["attempts"]` set.
     """
 
     @property
@@ -152,8 +153,9 @@ class ObjectServer(Protocol):
     ) -> Iterator[KubernetesObject]:
         """Yield the objects in a namespace, or in all namespaces if `namespace` is empty.
 
-        Each object is yielded once, in its state when its page was read, no matter how long the iteration takes. Raises
-        ResourceMissing if the resource type does not exist.
+        The objects are fetched in pages, and each object reflects the time at which its page was read. Each object is
+        yielded once, no matter how long the iteration takes. Raises ResourceMissing if the resource type does not
+        exist.
         """
 
     def close(self) -> None: ...
@@ -164,7 +166,7 @@ class ValueDecryptor(Protocol):
         """Decrypt the value of an etcd key. A value that cannot be decrypted is returned unchanged."""
 
     def has_key_for(self, value: bytes) -> bool:
-        """Return whether a key with the name in the encrypted value's prefix is available."""
+        """Return whether the encryption key that is named in the prefix of `value` is available."""
 
 
 ReadKeys = Callable[[bytes, str], ValueDecryptor]

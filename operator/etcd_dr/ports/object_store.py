@@ -76,10 +76,10 @@ class PresignedUrl:
 
 @dataclass(frozen=True, slots=True)
 class Download:
-    """The information that another machine needs to download and decrypt one snapshot, without access to any other.
+    """The information that another machine needs to download and decrypt one snapshot.
 
-    `file_key` is empty for an unencrypted snapshot. `stages` are decoded after decryption, and `size_bytes` is the size
-    of the result.
+    This information gives no access to other snapshots. `file_key` is empty if the snapshot is unencrypted. `stages`
+    lists the encoding layers to remove after decryption, and `size_bytes` is the size of the decoded snapshot.
     """
 
     presigned: PresignedUrl
@@ -98,14 +98,17 @@ class Upload(Protocol):
         """Append bytes, blocking if the store cannot keep up. The caller can reuse the buffer afterward."""
 
     def commit(self) -> StoreEntry:
-        """Make the object visible.
+        """Complete the upload and make the object visible in the store.
 
-        Raises ObjectExists if the store detects that the key is taken. Snapshot keys are unique, so this indicates a
-        bug or an attack.
+        Raises ObjectExists if the store detects that the key already exists. Snapshot keys are unique, so this error
+        indicates a bug or an attack.
         """
 
     def abort(self) -> None:
-        """Discard the upload. If the store is unreachable, no error is raised and a later sweep removes the parts."""
+        """Discard the upload.
+
+        If the store is unreachable, no error is raised, and a later cleanup removes the uploaded parts.
+        """
 
 
 class ObjectStore(Protocol):
@@ -129,7 +132,10 @@ class ObjectStore(Protocol):
         """
 
     def check_writable(self, key: str) -> None:
-        """Raise the StoreError that an upload to `key` would raise now. Creates no object, and caches no result."""
+        """Check that an upload to `key` is currently possible, and raise StoreError if it is not.
+
+        The check does not create an object, and its result is not cached.
+        """
 
     def begin_upload(self, key: str) -> Upload: ...
 
@@ -137,9 +143,10 @@ class ObjectStore(Protocol):
         """Return the contents of a small object. Raises StoreError without reading it if it exceeds `limit_bytes`."""
 
     def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
-        """Open an object as an iterator of chunks of up to 1 MiB.
+        """Open an object for reading, as an iterator over chunks of up to 1 MiB.
 
-        A broken connection is resumed or raises StoreUnreachable, so the data is never silently truncated.
+        If the connection breaks, the download is resumed or StoreUnreachable is raised. The data is never silently
+        truncated.
         """
 
     def head(self, key: str) -> StoreEntry:
@@ -152,8 +159,9 @@ class ObjectStore(Protocol):
         """Yield all objects under `prefix` in key order. For `on_omitted`, see `ReadableStore.list`."""
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        """Yield the names, without slashes, of the non-empty folders directly under `prefix`, which must end with
-        `/`.
+        """Yield the names of the non-empty folders directly under `prefix`.
+
+        `prefix` must end with `/`. The yielded names contain no slashes.
         """
 
     def delete(self, key: str) -> None:
@@ -174,13 +182,13 @@ class BucketStore(Protocol):
     """The additional operations of an object store that can have object versions and lifecycle rules."""
 
     def is_versioned(self) -> bool | None:
-        """Return whether versioning is or was enabled, or None if the credentials cannot find out."""
+        """Return whether versioning has ever been enabled, or None if the credentials do not permit the check."""
 
     def list_versioned_folders(self, prefix: str) -> Iterator[str]:
-        """Yield the folder names directly below `prefix`, including folders in which all objects are hidden."""
+        """Yield the folder names directly under `prefix`, even if delete markers hide all objects in a folder."""
 
     def list_hidden(self, prefix: str) -> Iterator[HiddenObject]:
-        """Yield the objects below `prefix` that delete markers hide, in key order."""
+        """Yield the objects under `prefix` that are hidden by delete markers, in key order."""
 
     def get_hidden(self, hidden: HiddenObject, *, limit_bytes: int) -> bytes:
         """Return the content of a small hidden object. Raises StoreError if it is larger than `limit_bytes`."""
@@ -189,7 +197,10 @@ class BucketStore(Protocol):
         """Make a hidden object visible again. It is not an error if the markers were already removed."""
 
     def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
-        """Return the enabled expirations and archive transitions whose tag filter matches the objects we write."""
+        """Return the bucket's enabled lifecycle actions that expire or archive objects.
+
+        An action is omitted if its tag filter does not match the objects that etcd-dr writes.
+        """
 
 
 class ReadableStore(Protocol):

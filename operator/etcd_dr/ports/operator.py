@@ -30,9 +30,9 @@ class LeadershipMode(StrEnum):
 class Term:
     """A period during which this process may write on behalf of a cluster.
 
-    `fencing` is a token that increases with each term of the cluster's lease, or None if there is no lease. `holder`
-    identifies this replica, and `was_last_leader` is true if it is the last known holder of the lease.
-    `survived_seconds` is the time spent in survival mode.
+    `fencing` is a fencing token that increases with each leadership term, or None if there is no lease. `holder`
+    identifies this replica, and `was_last_leader` is true if this replica is the last known holder of the lease.
+    `survived_seconds` is the time spent in survival mode, which is used while Leases are unavailable.
     """
 
     cluster: str
@@ -61,13 +61,14 @@ class LeadershipStatus:
 class Leadership(Protocol):
     """Decides which operator replica may write on behalf of each cluster.
 
-    - Work that writes to the store or puts load on a member needs a term. Reads, health checks and metrics do not.
-    - `Term.cancellation` fires if the lease is lost or not renewed in time, or if the process stops. It does not abort
-      in-flight writes. A lease is never handed over voluntarily while work is running.
-    - Scheduled snapshots are coordinated through the store (`workflows/snapshots/slots.py`) and use `Term.overtaken`
-      instead. They stop if another replica becomes the leader, but continue during an API outage, when a snapshot
-      matters most.
-    - All methods are thread-safe, never block and never raise.
+    - A replica must hold a leadership term (`Term`) to write to the store or to put load on a member. Reads, health
+      checks and metrics do not require a term.
+    - `Term.cancellation` is triggered if the lease is lost or not renewed in time, or if the process stops. Writes that
+      are already in progress are not aborted. A replica never hands over its lease voluntarily while work is running.
+    - Scheduled snapshots are coordinated through the store (`workflows/snapshots/slots.py`), and use `Term.overtaken`
+      instead of `Term.cancellation`. They stop if another replica becomes the leader. They continue during a Kubernetes
+      API outage, because that is when a snapshot is needed most.
+    - All methods are thread-safe. They never block or raise exceptions.
     """
 
     @property
@@ -85,15 +86,17 @@ class Leadership(Protocol):
         """Return the status for each cluster, in the order of the configuration."""
 
     def work(self, cluster: str, *, is_urgent: bool = False) -> AbstractContextManager[Term | None]:
-        """Yield the current term, or None if this process is not the cluster's leader.
+        """Yield the current leadership term, or None if this process is not the cluster's leader.
 
-        In survival mode, only urgent work such as a scheduled snapshot gets a term.
+        While Leases are unavailable (survival mode), a term is granted only for urgent work, such as a scheduled
+        snapshot.
         """
 
     def step_down(self, cluster: str) -> None:
-        """Offer the lease to another replica after running work finishes, because this replica keeps failing.
+        """Offer the cluster's lease to another replica once the running work has finished.
 
-        This replica remains the leader if no other replica takes over.
+        Call this method if work keeps failing on this replica. If no other replica takes over, this replica remains the
+        leader.
         """
 
 
@@ -115,7 +118,7 @@ class Leases(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RequestList:
-    """All requests and records of one kind, and the version from which to watch for changes."""
+    """All custom resources of one kind, and the resource version from which to watch for changes."""
 
     requests: tuple[RequestResource, ...]
     version: str
@@ -139,12 +142,12 @@ class RequestChanges:
 
 
 class RequestApi(Protocol):
-    """Thread-safe access to the custom resources for user requests and snapshot records.
+    """Thread-safe access to the custom resources that represent user requests and stored snapshots.
 
-    - The API can become unavailable at any time, so it holds no irreplaceable state. Records are rebuilt from the
-      store, and requests can be resubmitted.
-    - `update_status` and `delete` raise ResourceConflict if the object changed after it was read, which prevents two
-      replicas from running the same request. They raise ResourceMissing if it was deleted.
+    - No irreplaceable state is kept in these resources, because the Kubernetes API can become unavailable at any time.
+      Snapshot resources are rebuilt from the store, and requests can be resubmitted.
+    - `update_status` and `delete` raise ResourceConflict if the object changed after it was read. This prevents two
+      replicas from running the same request. Both methods raise ResourceMissing if the object was deleted.
     - Calls finish within seconds, except that a watch lasts for the requested time.
     - Any call can raise ApiUnreachable, ApiDenied, ResourceInvalid or KubernetesError.
     """
@@ -155,7 +158,10 @@ class RequestApi(Protocol):
     def list(self, kind: RequestKind) -> RequestList: ...
 
     def get(self, request: RequestResource) -> RequestResource:
-        """Return the current object with the request's kind and name. Its UID differs if it was recreated."""
+        """Fetch the current version of a request by its kind and name.
+
+        If the request was deleted and recreated, the returned object has a different UID.
+        """
 
     def watch(self, kind: RequestKind, *, since: str, seconds: int) -> AbstractContextManager[RequestChanges]:
         """Watch for changes after version `since`.
@@ -166,7 +172,7 @@ class RequestApi(Protocol):
     def update_status(self, request: RequestResource, status: RequestStatus) -> RequestResource: ...
 
     def delete(self, request: RequestResource) -> None:
-        """Delete the request, but never a newer object that has the same name."""
+        """Delete the request. If a newer object with the same name has replaced it, that object is kept."""
 
     def create_event(
         self, request: RequestResource, *, severity: Literal["Normal", "Warning"], reason: str, message: str

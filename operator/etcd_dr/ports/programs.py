@@ -35,9 +35,10 @@ class EtcdPrograms(Protocol):
         """Human-readable descriptions of the searched locations, in search order."""
 
     def find(self, name: ProgramName) -> tuple[EtcdProgram, ...]:
-        """Return the installed versions of a program, oldest first. For duplicates, the first location wins.
+        """Return the installed versions of a program, oldest first.
 
-        Each call searches again, but runs only new or changed binaries to get their versions.
+        If a version is installed in several locations, the first location in the search order is used. Each call
+        repeats the search, but a binary is run to determine its version only if it is new or has changed.
         """
 
 
@@ -48,15 +49,19 @@ def find_restore_tools(programs: EtcdPrograms) -> tuple[EtcdProgram, ...]:
 
 @dataclass(frozen=True, slots=True)
 class MemberRestoreRequest:
-    """The parameters for restoring one member's data directory. Names and URLs match etcd's flags.
+    """The parameters for restoring one member's data directory. Names and URLs correspond to etcd's flags.
 
-    A nonzero `bump_revision` implies --mark-compacted. Use `skip_hash_check` for a file that was already verified,
-    whether or not it has a checksum trailer.
+    A nonzero `bump_revision` implies --mark-compacted. Set `skip_hash_check` if the snapshot file was already verified,
+    whether or not it ends with a checksum.
 
-    All members of a new cluster start with identical databases. If `database` is the file restored for another member,
-    it is reused and the tool creates only the WAL, which is much faster. `may_link` allows a hard link to that file,
-    after which neither path may be modified. `early_copies` lists files that may already contain most of the database.
-    If any of them exist, one is consumed.
+    All members of a new cluster start with identical databases, so the following fields can speed up the restore:
+
+    - `database` is a database file that was already restored for another member. If it is set, the file is reused and
+      the restore tool creates only the WAL.
+    - `may_link` allows hard-linking `database` instead of copying it. The linked file must not be modified through
+      either path.
+    - `early_copies` lists files that may already contain most of the database. If such a file exists, it is moved into
+      the data directory and completed.
     """
 
     source: Path
@@ -76,19 +81,21 @@ class Restorer(Protocol):
     """Restores a member's data directory from a snapshot with etcdutl, or with etcdctl before 3.5."""
 
     def version_for(self, server: EtcdVersion | None, *, must_bump: bool = False) -> EtcdVersion:
-        """Return the version of the restore tool for a server version, or the newest version if `server` is None.
+        """Return the version of the restore tool to use with etcd version `server`.
 
-        The tool must have the server's minor version (etcd #13070). With `must_bump`, it must also support revision
-        bumps, which were added in 3.4.27, 3.5.10 and 3.6. If no tool qualifies, this raises ToolMissing, which lists
-        the available tools and the searched locations.
+        The tool must have the same minor version as the server (etcd #13070). If `server` is None, the newest tool is
+        selected. If `must_bump` is set, the tool must also support revision bumps, which were added in 3.4.27, 3.5.10
+        and 3.6.
+
+        Raises ToolMissing if no tool qualifies. The error lists the available tools and the searched locations.
         """
 
     def restore(self, request: MemberRestoreRequest, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
-        """Create the data directory atomically with mode 0700, without modifying the source.
+        """Restore a snapshot into a new data directory, without modifying the snapshot file.
 
-        Leftovers from an earlier attempt are removed first. Raises UsageError if the destination is not empty, and
-        SnapshotDamaged if the tool rejects the file. Can also raise ToolMissing, ToolFailed, FileUnreadable,
-        LocalStorageFull or Cancelled.
+        The directory is created atomically with mode 0700, after any files left by an earlier attempt are removed.
+        Raises UsageError if the destination is not empty, and SnapshotDamaged if the restore tool rejects the snapshot.
+        Can also raise ToolMissing, ToolFailed, FileUnreadable, LocalStorageFull or Cancelled.
         """
 
 
@@ -102,7 +109,7 @@ class RunningMember:
 
 
 class MemberHost(Protocol):
-    """Runs a single-member etcd on loopback from a restored data directory, for drills."""
+    """Runs a single-member etcd cluster from restored data during a drill. It listens only on loopback."""
 
     def version_for(self, server: EtcdVersion | None) -> EtcdVersion:
         """Return the etcd version that would be started, or raise ToolMissing if no suitable version is installed."""
@@ -116,13 +123,17 @@ class MemberHost(Protocol):
     ) -> AbstractContextManager[RunningMember]:
         """Start etcd with its own mutual TLS certificates, and yield the member once it serves requests.
 
-        etcd cannot outlive the current process. If it fails to start, MemberUnreachable or MemberTimeout includes the
-        end of its log. Can also raise ToolMissing or Cancelled.
+        The etcd process never outlives the current process. If etcd fails to start, this method raises
+        MemberUnreachable or MemberTimeout with the last lines of etcd's log. It can also raise ToolMissing or
+        Cancelled.
         """
 
 
 class PackedProgram(Protocol):
-    """A self-contained etcd-dr for a break-glass kit. It runs without Python, etcd or network access on the host."""
+    """A self-contained build of etcd-dr that is included in a break-glass kit.
+
+    It does not require Python, etcd or network access on the host.
+    """
 
     @property
     def archive(self) -> KitArchive: ...
@@ -172,9 +183,10 @@ class IsolatedMember(Protocol):
 
     @property
     def exit_status(self) -> int | None:
-        """The exit status, which is negative for a signal, or None while the process is running.
+        """The exit status of the etcd process, or None while the process is running.
 
-        Raises ToolFailed or LocalStorageFull if the local machine, rather than the etcd release, caused the exit.
+        The status is negative if a signal killed the process. Raises ToolFailed or LocalStorageFull if the exit was
+        caused by a problem with the local machine rather than with the etcd release.
         """
 
     def log(self) -> Sequence[str]: ...

@@ -19,8 +19,8 @@ CREATE_SIGNING_KEY_HINT = hint(
 class CachedSignatureCheck:
     """The cached result of checking whether an object has a trusted signature.
 
-    The result is valid while the object's size and modification time are unchanged. `names` lists the other objects
-    that it refers to.
+    The result is valid as long as the object's size and modification time are unchanged. `names` lists the other
+    objects that the checked object refers to.
     """
 
     size_bytes: int
@@ -35,8 +35,8 @@ class CachedSignatureCheck:
 class Signatures(Protocol):
     """Signs and verifies stored records (see `domain/signatures.py`).
 
-    A signature is valid only for one `record_path`, which starts at the cluster name. Key files are read once. All
-    methods are thread-safe.
+    A signature is valid only for one `record_path`, which is the record's path in the store, beginning with the cluster
+    name. Key files are read only once. All methods are thread-safe.
     """
 
     @property
@@ -55,9 +55,10 @@ class Signatures(Protocol):
         """The public key of the signing key, or an empty string if records are not signed."""
 
     def check_can_sign(self) -> None:
-        """Raise any error that `sign` would raise, so that a command can fail early.
+        """Check that records can be signed, so that a command can fail before it starts its work.
 
-        This may prompt for a passphrase, but never requires touching a hardware token.
+        Raises the same errors as `sign`. The check may prompt for a passphrase, but the user never has to touch a
+        hardware token.
         """
 
     def sign(self, record: bytes, *, record_path: str) -> bytes:
@@ -71,13 +72,17 @@ class Signatures(Protocol):
         """Check a record's signature against the trusted signers. Malformed records never cause an exception."""
 
     def trusts(self, key: str) -> SignatureCheck | None:
-        """Return the check result for a record signed by this public key, or None if the key is untrusted or empty."""
+        """Return the result that `verify` would give for a record signed by the public key `key`.
+
+        Returns None if the key is untrusted or empty.
+        """
 
     def known_key(self, record: SignedRecord, *, record_path: str) -> str:
-        """Return the public key that signed a record if it is the local key or a trusted key, or else an empty string.
+        """Return the public key that signed a record, or an empty string if that key is not known.
 
-        Use this before signing data that is derived from the record. Unlike `verify`, it does not accept arbitrary
-        records when no signers are configured.
+        A key is known if it is the local signing key or a trusted key. Call this method before signing data that is
+        derived from the record. `verify` is not sufficient for that purpose, because it accepts every record if no
+        trusted signers are configured.
         """
 
     def sign_file(self, body: bytes, *, purpose: str) -> str:

@@ -1,8 +1,10 @@
 """The protocol for reserving, binding and annotating the PersistentVolumes of a StatefulSet.
 
 - Volumes are never deleted. A volume's reclaim policy is set to Retain before its PVC is removed.
-- A volume is bound only to its previous PVC. NodeFault is raised if the volume is missing or belongs to another PVC.
-- Every operation is idempotent. Failures raise KubernetesError, and concurrent updates raise ResourceConflict.
+- A volume can be bound only to the PVC that it previously belonged to. NodeFault is raised if the volume is missing or
+  belongs to another PVC.
+- Every operation is idempotent. An operation raises ResourceConflict if it conflicts with a concurrent update, and
+  KubernetesError if it fails.
 """
 
 from __future__ import annotations
@@ -15,17 +17,17 @@ class Volumes(Protocol):
     """Manages the volumes of one StatefulSet. The owner must close it."""
 
     def reserve(self, volume: str, claim: str) -> None:
-        """Reserve the volume for the next PVC with this name, regardless of who creates the PVC."""
+        """Reserve the volume for the next PVC that is created with the name `claim`, no matter who creates it."""
 
     def bind(self, volume: str, claim: str) -> str:
-        """Take the next steps to bind the volume to the PVC, without waiting.
+        """Start or continue binding the volume to the PVC, without waiting for the binding to complete.
 
-        Returns a description of the pending step, or an empty string once the volume is bound. Stop etcd first, because
-        a PVC that is bound to another volume is deleted and recreated.
+        Returns a description of the pending step, or an empty string once the volume is bound. Stop etcd before calling
+        this method, because the PVC is deleted and recreated if it is bound to another volume.
         """
 
     def release(self, volume: str, claim: str) -> str:
-        """Take the next steps to remove the volume's binding and reservation, without waiting.
+        """Start or continue removing the volume's binding and reservation, without waiting for completion.
 
         Returns a description of the pending step, or an empty string once the volume is released.
         """

@@ -1,11 +1,14 @@
 """Authentication for the status page, by token, session cookie or trusted proxy.
 
-- The token is compared in constant time. Its file is read for every request, so rotation does not require a restart.
-- The session cookie does not contain the token. It is signed with a key derived from the token, so a session is valid
-  on every replica, survives restarts, and becomes invalid when the token changes.
-- A proxy's user header is accepted only from the proxy's addresses. Requests that bypass the proxy need the token.
-- If neither a token nor a proxy is configured, the page listens on loopback and accepts only local host names.
-  Otherwise, another website could read the page by pointing its own domain at 127.0.0.1 (DNS rebinding).
+- The token is compared in constant time. The token file is read for every request, so the token can be rotated without
+  a restart.
+- The session cookie does not contain the token, but is signed with a key derived from the token. A session is therefore
+  valid on every replica, survives restarts, and becomes invalid when the token changes.
+- The header in which a proxy passes the user name is accepted only from the proxy's addresses. Requests that bypass the
+  proxy need the token.
+- If neither a token nor a proxy is configured, the server listens on loopback and accepts only local host names. The
+  host name check prevents another website from reading the page by pointing its own domain at 127.0.0.1 (DNS
+  rebinding).
 """
 
 from __future__ import annotations
@@ -43,8 +46,8 @@ class Visitor:
 class PageAuthenticator:
     """Authenticates requests to the status page.
 
-    `now` returns the Unix time in seconds. While the token file is unreadable, all tokens are rejected.
-    `on_token_error` is called once at the start of each such period.
+    `now` returns the Unix time in seconds. If the token file becomes unreadable, `on_token_error` is called once, and
+    all tokens are rejected until the file can be read again.
     """
 
     def __init__(
@@ -92,8 +95,8 @@ class PageAuthenticator:
     def uses_tls(self, connection: HTTPConnection) -> bool:
         """Return whether the browser connected over TLS, either directly or through a proxy.
 
-        The X-Forwarded-Proto header does not need to be trusted. A forged value only results in a secure cookie that
-        the browser does not send back.
+        It is safe to accept the X-Forwarded-Proto header from any client. If the header is forged, the only effect is
+        that the cookie is marked as secure and the browser does not send it back.
         """
         return "https" in (connection.url.scheme, connection.headers.get("x-forwarded-proto", ""))
 
@@ -159,7 +162,8 @@ def read_token(file: Path) -> str:
     if len(token) < _MIN_TOKEN_LENGTH:
         raise _token_error(
             file,
-            f"the token is too short: it has {format_count(len(token), 'character')}, and at least {_MIN_TOKEN_LENGTH} are "
+            f"the token is too short: it has {format_count(len(token), 'character')}, and at least "
+            f"{_MIN_TOKEN_LENGTH} are "
             "required",
         )
     return token

@@ -1,6 +1,7 @@
 """Render a monthly backup report as a printable, self-contained HTML file without scripts.
 
-The timeline uses percentages to fit any width, and fill patterns for black-and-white printing.
+The report's timeline is positioned in percentages so that it fits any page width. It uses fill patterns so that it is
+readable when printed in black and white.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _MAX_EXCLUDED_SNAPSHOTS = 6
 _TICK_DAYS = (1, 5, 10, 15, 20, 25, 30)
 _BAR_HEIGHT = 34
 _MIN_BAR_WIDTH_PERCENT = 0.35
-"""The minimum width of a bar, which keeps an interval of a few minutes visible."""
+"""The minimum width of a timeline bar. It ensures that an interval of only a few minutes is visible."""
 
 
 def render_report(report: MonthlyReport, origin: ReportOrigin, *, file: str) -> str:

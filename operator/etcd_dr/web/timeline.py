@@ -31,7 +31,7 @@ _TICK_INTERVALS = (
 )
 _MAX_TICKS = 6
 _MIN_BAR_WIDTH_PERCENT = 1.2
-"""The minimum width of a bar, which keeps an interval of a few seconds visible."""
+"""The minimum width of a timeline bar. It ensures that an interval of only a few seconds is visible."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class RestorePointTimeline:
     """A timeline of a cluster's snapshots and change log.
 
     `hidden` is the number of snapshots that are older than the displayed range. `bars` lists the periods that the
-    change log covers and then its gaps, so that the gaps are drawn on top.
+    change log covers, followed by the gaps in the log. The gaps come last so that they are drawn on top.
     """
 
     range_name: str

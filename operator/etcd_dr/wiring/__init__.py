@@ -1,10 +1,11 @@
-"""The composition root, which builds adapters and workflows from the configuration and contains no policy.
+"""The composition root, which builds adapters and workflows from the configuration.
 
-Each function imports the adapter that it builds, so a command loads only the libraries that it uses. This module builds
-the stores, the Kubernetes API clients and the notifiers. Building them sends no requests, except to log a user in.
+This package contains no business rules. Each function imports the adapter that it builds, so that a command loads only
+the libraries that it uses.
 
-The operator accesses Leases and custom resources with its service account. Individual Kubernetes objects are always
-read and restored with the user's kubeconfig.
+This module builds the stores, the Kubernetes API clients and the notifiers. No requests are sent while they are built,
+except to log a user in. The operator accesses Leases and custom resources with its service account. Individual
+Kubernetes objects are always read and restored with the user's kubeconfig.
 """
 
 from __future__ import annotations
@@ -71,7 +72,10 @@ def open_target_store(target: Target, context: Context) -> ObjectStore:
 
 
 def with_external_backups(store: ObjectStore, target: Target, context: Context) -> ExternalBackupStore:
-    """Add the target's external backups to an open store. Closing the result also closes `store`."""
+    """Wrap an open store so that it also provides the target's external backups.
+
+    Closing the returned store also closes `store`.
+    """
     from etcd_dr.workflows.external_backups.store import ExternalBackupFiles, ExternalBackupStore
 
     section = target.watched_store
@@ -134,8 +138,8 @@ def open_object_server(
 ) -> ObjectServer:
     """Create a Kubernetes API client from the user's kubeconfig. The caller must close it.
 
-    `cancellation` interrupts the backoff for a busy server. Raises ConfigError for an invalid kubeconfig, and ApiDenied
-    if the login fails.
+    `cancellation` interrupts the wait between retries when the server is busy. Raises ConfigError if the kubeconfig is
+    invalid, and ApiDenied if the login fails.
     """
     from etcd_dr.adapters.context import CancellablePause
     from etcd_dr.adapters.kubernetes.api import sleep

@@ -1,6 +1,7 @@
-"""Completes a target with the nodes, endpoints and client certificate that are found on the nodes themselves.
+"""Detects a cluster's nodes, endpoints and client certificate, and adds them to the `Target` settings.
 
-Settings from a configuration file, flags or ETCDCTL_* variables always take precedence over detected ones.
+The values are detected by inspecting the nodes. Settings from a configuration file, flags or ETCDCTL_* variables always
+take precedence over detected values.
 """
 
 from __future__ import annotations
@@ -40,17 +41,17 @@ from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.workflows.nodes.discover import NodeDiscoveryResult
 
 WithEndpoints = Callable[[Sequence[str]], Target]
-"""Returns the target as if the user had also specified these endpoints."""
+"""A function that builds the `Target` as if the user had also specified the given endpoints."""
 _NODE_SECONDS = 30.0
 _MEMBER_LIST_SECONDS = 2.0
 _PARALLEL_CONNECTIONS = 8
 
 
 class ClusterDetector:
-    """Inspects nodes (as a `NodeInspector`) and builds a target from the discovered cluster.
+    """A `NodeInspector` that also builds a `Target` from the discovered cluster.
 
-    If `inspects_this_host` is false, this machine is never treated as a node. The target's tunnels use this object's
-    ssh connections, so close it only after the target is no longer used.
+    If `inspects_this_host` is false, this machine is never treated as a node. Keep the detector open as long as the
+    target is in use, because the target's tunnels use the detector's SSH connections.
     """
 
     def __init__(
@@ -113,10 +114,10 @@ class ClusterDetector:
             return [members for members in pool.map(query, etcd.endpoints) if members]
 
     def target_for(self, discovery: NodeDiscoveryResult, *, adds_endpoints: bool = True) -> Target:
-        """Return the target with the discovered nodes, at least one of which must have a detected etcd setup.
+        """Return a copy of the target that includes the discovered nodes.
 
-        If `adds_endpoints` is set, an endpoint is added for each member that has no configured endpoint. Raises
-        ConfigError if the nodes run etcd in different ways.
+        An etcd setup must have been detected on at least one node. If `adds_endpoints` is set, an endpoint is added for
+        each member that has no configured endpoint. Raises ConfigError if the nodes run etcd in different ways.
         """
         target = self._etcd_target(discovery)
         if target.etcd is not None and self._configured_endpoints and not adds_endpoints:
@@ -201,10 +202,10 @@ class ClusterDetector:
         return TunneledEtcd.model_construct({*etcd.model_fields_set}, **dict(etcd), tunnel_to=tunnel_to)
 
     def _needs_tunnel(self, node: DiscoveredNode) -> bool:
-        """Return whether to reach the node's member through ssh.
+        """Return whether to connect to the node's etcd member through an SSH tunnel.
 
-        A refused connection may come from a firewall, which would also block the verification after a restore. So
-        only an accepted connection counts as direct access.
+        The member counts as directly reachable only if it accepts a connection. A refused connection is not enough,
+        because the cause may be a firewall that would also prevent verifying the member after a restore.
         """
         endpoint = _endpoint_of(node)
         if endpoint is None or not isinstance(shell := self._shell(node), SshShell):

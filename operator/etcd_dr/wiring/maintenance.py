@@ -36,7 +36,8 @@ def maintenance_ports(
 ) -> MaintenancePorts:
     """Return the dependencies of a maintenance run. Raises ConfigError if no members are configured.
 
-    `snapshot_facts` identifies the expected cluster, and reveals a downgrade in progress on etcd 3.5.
+    `snapshot_facts` is used to identify the expected cluster and, on etcd 3.5, to detect a downgrade that is in
+    progress.
     """
     thresholds = Thresholds().with_overrides(target.health.thresholds)
 
@@ -73,7 +74,10 @@ def _node_limits(target: Target, context: Context, cluster: ClusterCheck, member
 
 
 def _pod_liveness_seconds(section: PodsSection, context: Context, member: PlannedDefragmentation) -> int | None:
-    """Read the liveness probe from the Kubernetes API, which works without the permission to inspect a volume."""
+    """Return how many seconds the pod's liveness probe allows the member to be unresponsive, if known.
+
+    The probe settings are read from the Kubernetes API, so permission to inspect the pod's volume is not required.
+    """
     from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
 
     try:
@@ -88,9 +92,10 @@ def _pod_liveness_seconds(section: PodsSection, context: Context, member: Planne
 def _inspect_nodes(
     target: Target, context: Context, cluster: ClusterCheck, member: PlannedDefragmentation
 ) -> list[NodeReport]:
-    """Inspect the member's node, or log a warning and return an empty list if that fails.
+    """Inspect the member's node, and return a list that contains the resulting report.
 
-    A failure is not an error, because a pod often has the node configuration but not the keys.
+    If the inspection fails, a warning is logged and the list is empty. No error is raised, because etcd-dr often runs
+    in a pod that has the node configuration but not the keys needed to log in to the nodes.
     """
     nodes: list[NodeReport] = []
     try:

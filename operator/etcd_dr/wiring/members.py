@@ -72,8 +72,9 @@ def connect_members(
 ) -> EtcdConnector:
     """Return a connector to the cluster's members. Raises ConfigError if no members are configured.
 
-    If both Talos and the etcd API are configured, hashes are requested through the etcd API. If `for_snapshots` is set,
-    a member can serve a snapshot even if Talos denies access to its status. The health check reports the denial.
+    If both Talos and the etcd API are configured, database hashes are requested through the etcd API. If
+    `for_snapshots` is set, a snapshot can be taken from a member even if Talos denies access to the member's status.
+    The missing permission is still reported by the health check.
     """
     if target.talos is None:
         return connect_etcd(target.require_etcd(), context)
@@ -85,7 +86,7 @@ def connect_members(
 
 
 def check_members(target: Target, context: Context) -> None:
-    """Raise ConfigError or MemberNotAsked if the connection settings cannot work for any member."""
+    """Validate the connection settings, and raise ConfigError or MemberNotAsked if they are unusable."""
     if target.watch is not None and not target.has_members:
         return
     connector = connect_members(target, context)
@@ -203,7 +204,10 @@ def mass_deletion_thresholds(target: Target) -> MassDeletionThresholds | None:
 
 
 def key_counter(target: Target, context: Context) -> KeyCounter | None:
-    """Return a key counter, or None if the etcd API is not configured. Talos cannot count keys."""
+    """Return a key counter, or None if the etcd API is not configured.
+
+    The etcd API is required, because keys cannot be counted through the Talos API.
+    """
     from etcd_dr.workflows.health.count_keys import KeyCounter
 
     if target.etcd is None:
@@ -217,9 +221,10 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
 
 
 def with_machine_configs(target: Target, context: Context) -> Target:
-    """Return the target with a default for `talos.machine_configs`, for commands that a user runs.
+    """Return the target with `talos.machine_configs` set to its default if the option was not specified.
 
-    By default, machine configurations are backed up if encryption is enabled and the user has the Talos admin role.
+    The default applies to commands that a user runs. It enables backups of the Talos machine configurations if
+    encryption is enabled and the user has the Talos admin role.
     """
     from etcd_dr.adapters.talos.talosconfig import parse_client_identity
 
@@ -231,7 +236,7 @@ def with_machine_configs(target: Target, context: Context) -> Target:
 
 
 def open_control_plane(target: Target, context: Context) -> ControlPlane:
-    """Return the cluster's nodes. The caller must close the result."""
+    """Return a `ControlPlane` that provides access to the cluster's nodes. The caller must close it."""
     from etcd_dr.adapters.platforms import open_nodes
 
     section = target.require_control_plane()
@@ -247,10 +252,10 @@ def open_control_plane(target: Target, context: Context) -> ControlPlane:
 
 
 def node_access(target: Target, context: Context, *, starts_pods: bool = False) -> tuple[NodeAccess, ...]:
-    """Check this machine's access to each node. The result is empty if no nodes are configured.
+    """Check whether this machine can access each configured node, and return one result per node.
 
-    If etcd runs in pods, inspecting a volume starts a pod. Unless `starts_pods` is set, only the Kubernetes permissions
-    are checked.
+    If etcd runs in pods, a full check has to start a pod to inspect a volume. That pod is started only if `starts_pods`
+    is set. By default, only the Kubernetes permissions are checked.
     """
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.workflows.nodes.access import check_node_access, check_talos_access
@@ -342,7 +347,10 @@ def inspect_hosts(
 def inspect_unreachable_members(
     target: Target, context: Context, *, endpoints: Collection[str], names: Collection[str | None], deadline: float
 ) -> HostsObservation | TalosObservation:
-    """Inspect the nodes of unreachable members, or all nodes if none matches by address or name."""
+    """Inspect the nodes that host the unreachable members.
+
+    Nodes are matched to members by address or name. If no node matches, all nodes are inspected.
+    """
     from etcd_dr.workflows.nodes.examine import select_unreachable_nodes
 
     if target.talos is not None:

@@ -1,6 +1,6 @@
 """Builds the dependencies of recoveries, restore checks and break-glass kits from the configuration.
 
-If Talos is the only configured access to the nodes, a recovery inspects and controls them through the Talos API.
+If no access method other than Talos is configured, a recovery inspects and controls the nodes through the Talos API.
 Adapters and workflows are imported on demand, so that a command loads only the modules that it uses.
 """
 
@@ -97,7 +97,7 @@ def find_differences(
 ) -> tuple[EnvironmentDifference, ...]:
     """Compare the environment recorded in a snapshot with the current nodes and etcd credentials.
 
-    If `control_plane` is None, the target's nodes are opened for the duration of the call.
+    If `control_plane` is None, this function connects to the target's nodes and disconnects before it returns.
     """
     from etcd_dr.workflows.nodes.compare import RestoreEnvironment, compare_environment
 
@@ -210,7 +210,8 @@ def recovery_ports(
 ) -> RecoveryPorts:
     """Return the dependencies for running, resuming or aborting a recovery.
 
-    If `without_store` is set, the recovery writes no lock, journal copy or new snapshot to the store.
+    If `without_store` is set, the recovery does not use the store to acquire a lock, mirror its journal or save a new
+    snapshot.
     """
     from etcd_dr.adapters.journal import LocalWorkDirectories
     from etcd_dr.workflows.recovery.execution import RecoveryPorts

@@ -52,11 +52,12 @@ _MAX_TOKEN_BYTES = 4096
 class ConfiguredToolset:
     """Provides the dependencies that workflows declare in Protocols such as `DrillDependencies`.
 
-    Each dependency is built on first access and then cached. Access raises ConfigError if the dependency is not
-    configured, and FileUnreadable or RecipientInvalid if a key is unusable. Key files are read only once, so a
-    long-running process creates a new instance for each run.
+    Each dependency is built on first access and then cached. Accessing a dependency raises ConfigError if it is not
+    configured, and FileUnreadable or RecipientInvalid if it needs a key that is unusable. An instance reads key files
+    only once, so a long-running process should create a new instance for each run.
 
-    The caller opens and closes the store of `archive`. Pass a shared `guard` if other threads also work on the members.
+    The caller must open and close the store that `archive` uses. If other threads also operate on the etcd members,
+    pass the same `guard` that those threads use.
     """
 
     def __init__(
@@ -108,7 +109,10 @@ class ConfiguredToolset:
 
     @cached_property
     def etcd(self) -> EtcdConnector | None:
-        """The etcd API connector, if configured. Unlike Talos, it can request the hash at any revision."""
+        """The etcd API connector, or None if the etcd API is not configured.
+
+        Unlike the Talos connector, it can request a member's database hash at any revision.
+        """
         return connect_etcd(self._target.etcd, self.context) if self._target.etcd is not None else None
 
     @cached_property
@@ -177,7 +181,11 @@ class ConfiguredToolset:
 def make_encoder(
     encryption: EncryptionSection, compression: CompressionSection, *, tools: ToolsSection | None = None
 ) -> EnvelopeEncoder:
-    """Return the encoder for new snapshots. If `tools` is given, test the programs that the recipients require."""
+    """Return the encoder that compresses and encrypts new snapshots.
+
+    If `tools` is given, this function also checks the external programs that are needed to encrypt for the configured
+    recipients.
+    """
     from etcd_dr.adapters.codec import EnvelopeEncoder, parse_recipients, read_recipients_files
 
     recipients = (

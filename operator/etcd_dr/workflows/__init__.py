@@ -1,12 +1,16 @@
-"""The operations of etcd-dr, one per module. Each takes its dependencies as arguments and returns values.
+"""The workflows that implement the operations of etcd-dr, with one operation per module.
 
-Workflows decide first and act afterward. They do not print, read the system clock or the environment, or catch bare
-`Exception`. They can import the ports, the domain, the configuration and the database reader, but not the adapters.
+A workflow takes its dependencies as arguments and returns its results as values. It makes its decisions before it
+changes anything.
+
+Workflows do not print, read the system clock or the environment, or catch bare `Exception`. They may import the ports,
+the domain, the configuration and the database reader, but not the adapters.
 """
 
 
 def ensure_configured(*_dependencies: object) -> None:
-    """Report configuration errors in the given dependencies before any work starts.
+    """Force the given dependencies to be built, so that configuration errors are raised before work starts.
 
-    Dependencies are built on first access, so evaluating the arguments is enough to raise the errors.
+    The function itself does nothing. Dependencies are built on first access, which happens when the caller evaluates
+    the arguments.
     """

@@ -1,23 +1,27 @@
 """Reads, writes and authenticates the records that are stored under one cluster's prefix.
 
-If a signing key is configured, every record that can trigger a restore, a deletion or another action is signed:
-manifests, verification results, pins, the cluster marker, slot decisions, removal records, plans and journals. Locks
-and slot claims are unsigned, because forging them only delays work, as deleting objects would.
+If a signing key is configured, every record that can trigger a restore, a deletion or another action is signed. This
+includes manifests, verification results, pins, the cluster marker, slot decisions, removal records, plans and journals.
+Locks and slot claims are not signed, because forging them can only delay work, which an attacker could also do by
+deleting objects.
 
 A record is trusted in any of these cases:
 
-1. It has a trusted signature.
-2. A signed manifest references its digest. This saves most signature checks in a large catalog.
-3. A trusted signer reviewed it later and stored an attestation (`vouched.json`). This trust does not extend to the
-   snapshots that the record references, because the signer did not review them.
+1. The record has a trusted signature.
+2. A signed manifest references the record's digest. This avoids most signature checks in a large catalog.
+3. A trusted signer reviewed the record later and stored an attestation (`vouched.json`). This trust does not extend to
+   the snapshots that the record references, because the signer did not review them.
 
-`RecordCache` caches immutable records with their signature status. Attestations can be added or removed, so they are
-applied again on every read.
+`RecordCache` caches immutable records with their signature status. Attestations are evaluated again on every read,
+because they can be added or removed.
 
-Each manifest references the earlier signed snapshots that no other manifest references yet. `newest.json` lists those
-snapshots. It is updated after the manifest is stored, and reread just before the update to preserve the entry of a
-concurrent writer. It lists only snapshots signed by the local key or a trusted key, because a reference confers trust.
-If the update fails, the snapshot is kept and a warning is logged, but its later loss may go undetected.
+Each new manifest references the earlier signed snapshots that no other manifest references yet. Those snapshots are
+listed in `newest.json`. Because a referenced snapshot becomes trusted, the file lists only snapshots that were signed
+by the local key or a trusted key.
+
+After a manifest is stored, `newest.json` is read again and then updated, so that an entry added by a concurrent writer
+is preserved. If the update fails, the new snapshot is kept and a warning is logged, but a later loss of that snapshot
+may go undetected.
 """
 
 from __future__ import annotations
@@ -63,14 +67,14 @@ class IndexState:
         """The header of the stored index, or None if this process built the current index."""
         self.unsaved_count = 0
         self.unindexable: set[str] = set()
-        """The listing digests of the folders that were read but cannot be indexed."""
+        """The folders that were read but cannot be indexed, each identified by the digest of its listing."""
 
 
 class RecordCache:
     """A thread-safe FIFO cache of records, keyed by object name, size and modification time.
 
-    The cache also tracks the signed snapshots that this process has seen, so that a long-running process detects their
-    loss even if every reference to them is deleted from the store.
+    The cache also remembers the signed snapshots that this process has seen. This lets a long-running process detect a
+    missing snapshot even if every reference to that snapshot was deleted from the store.
     """
 
     def __init__(self, max_records: int = _MAX_CACHED_RECORDS) -> None:
@@ -136,11 +140,11 @@ class Archive:
     def write_once(
         self, key: str, record: StoredRecord | BaseModel, *, limit_bytes: int = MAX_MANIFEST_BYTES
     ) -> SignedRecord:
-        """Write an immutable record idempotently.
+        """Write an immutable record, and treat an identical existing record as success.
 
-        An identical record may already exist after a lost response, or because another process completed the work. If
-        that record lacks a known signature, it is signed with the local key. Raises ObjectExists if a different record
-        exists, in addition to the errors of `write`.
+        The record may already exist because the response to an earlier write was lost, or because another process wrote
+        it. If the existing record is not signed by a known key, it is signed with the local key. Raises ObjectExists if
+        a different record is stored under `key`, and can also raise the same errors as `write`.
         """
         try:
             return self.write(key, record, if_absent=True)
@@ -160,9 +164,9 @@ class Archive:
 class LoadedRecord(Generic[Record]):
     """A record from the store that is parsed and authenticated on demand.
 
-    The raw bytes are released when the signature of a parsed record is checked. `digest` covers the signed body and is
-    the value that later manifests reference. `object_digest` covers the entire object and is the value that
-    attestations reference.
+    If the record has been parsed, checking its signature frees the raw bytes. `digest` is the digest of the signed
+    body, which later manifests use to reference the record. `object_digest` is the digest of the entire stored object,
+    which attestations use to reference the record.
     """
 
     __slots__ = ("_archive", "_kind", "_raw", "_record", "_signature", "digest", "key", "object_digest")
@@ -207,8 +211,8 @@ class LoadedRecord(Generic[Record]):
     def check_signature(self, referenced_keys: Mapping[str, str] = _NO_REFERENCES) -> SignatureCheck:
         """Check the record's signature and cache the result.
 
-        `referenced_keys` maps each digest that a signed manifest references to the key that signed the referenced
-        record. If that key is trusted, the cryptographic check is skipped.
+        `referenced_keys` describes the records that signed manifests reference. It maps the digest of each such record
+        to the key that signed it. If this record's digest maps to a trusted key, the cryptographic check is skipped.
         """
         signatures = self._archive.store.signatures
         raw = self._raw  # Another thread may clear the attribute.
@@ -232,7 +236,7 @@ class LoadedRecord(Generic[Record]):
 
 @dataclass(frozen=True, slots=True)
 class TrustedAttestation:
-    """An attestation of one snapshot's records that has a valid signature from a trusted signer."""
+    """An attestation in which a trusted signer approves one snapshot's records. Its signature is valid."""
 
     attestation: Attestation
     signature: SignatureCheck
@@ -277,7 +281,8 @@ class ParallelReader:
     def read_all(self, read: Callable[[ItemT], ResultT], items: list[ItemT]) -> list[ResultT]:
         """Apply `read` to all items and return the results in order.
 
-        Reads are sequential until a request is slow, because threads only add contention if the store is fast.
+        The items are read sequentially at first, because threads would only add contention on a fast store. After the
+        first slow request, the remaining items are read in parallel.
         """
         results = []
         for done, item in enumerate(items, start=1):
@@ -313,10 +318,11 @@ class RecordReader(ParallelReader):
         return self.request(key, lambda: self.archive.read(kind, key))
 
     def read_attestation(self, stored: StoreEntry | None) -> TrustedAttestation | None:
-        """Return the attestation, or None if it is absent or untrusted, or if signatures are not checked.
+        """Read a snapshot's attestation, and return it if it has a trusted signature.
 
-        An unreadable attestation is ignored. Anyone with write access could have stored it, so it must not hide a
-        signed snapshot. Raises StoreUnreachable.
+        Returns None if signature checks are disabled, or if the attestation is missing, untrusted or unreadable. An
+        unreadable attestation is not an error, because anyone with write access could then hide a signed snapshot by
+        storing an invalid attestation. Raises StoreUnreachable if the store cannot be reached.
         """
         if stored is None or not self.store.signatures.are_required:
             return None

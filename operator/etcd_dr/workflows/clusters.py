@@ -1,6 +1,7 @@
 """Finds the clusters in a store and selects the cluster that a command applies to.
 
-An explicit cluster name takes precedence. Most commands import this module, so keep its imports light.
+If the user specifies a cluster name, it takes precedence over automatic selection. Avoid slow imports in this module,
+because most commands import it.
 """
 
 from __future__ import annotations
@@ -44,9 +45,10 @@ _MAX_MARKER_BYTES = 64 << 10
 
 
 def choose_store(target: Target, *, open_store: Callable[[StoreSection], ObjectStore]) -> Target:
-    """Split a store URL that points to a cluster's folder into the store and the cluster.
+    """Return the target, adjusted if its store URL points to a cluster's folder instead of the store's root.
 
-    Raises StoreMisconfigured if the URL is ambiguous, and UsageError if it points to another cluster's folder.
+    Such a URL is split into the URL of the store and the name of the cluster. Raises StoreMisconfigured if the URL is
+    ambiguous, and UsageError if the folder does not belong to the selected cluster.
     """
     section = target.require_store()
     if target.store_doubt is not None:
@@ -104,7 +106,10 @@ def choose_cluster(
 
 
 def _query_cluster_id(connector: EtcdConnector, *, deadline: float) -> int | None:
-    """Return None if no endpoint responds within `deadline` seconds, or if the endpoints disagree."""
+    """Query all endpoints and return the etcd cluster ID that they report.
+
+    Returns None if no endpoint responds within `deadline` seconds, or if the endpoints report different IDs.
+    """
 
     def query(endpoint: str) -> int | None:
         with closing(connector.connect(endpoint)) as member:
@@ -145,7 +150,10 @@ def find_clusters(store: ObjectStore, *, prefix: str) -> tuple[str, ...]:
 
 
 def _find_hidden_clusters(store: ObjectStore, *, prefix: str) -> tuple[str, ...]:
-    """Return the cluster names in a store that looks empty, because delete markers may hide all of its objects."""
+    """Return the cluster names in a versioned bucket, including clusters that are hidden by delete markers.
+
+    This function is used if the store appears to be empty.
+    """
     with suppress(StoreError):  # The error is reported when the catalog is read.
         if isinstance(store, BucketStore) and store.is_versioned() is not False:
             return tuple(sorted(filter(is_cluster_name, store.list_versioned_folders(_clusters_folder(prefix)))))
@@ -159,9 +167,9 @@ def _clusters_folder(prefix: str) -> str:
 def find_nearby_clusters(
     store: ObjectStore, *, prefix: str, cluster: str, levels: int = 3
 ) -> tuple[ClusterLayout, ...]:
-    """Search near `prefix` for clusters to suggest when `cluster` has no snapshots.
+    """Return clusters that are stored near `prefix`, to suggest as alternatives if `cluster` has no snapshots.
 
-    Folders that cannot be listed are skipped, because the result is only a hint.
+    Folders that cannot be listed are skipped, because the result is used only for a hint.
     """
     search_roots = [(prefix, levels), (prefix.rpartition("/")[0], 1)] if prefix else [(prefix, levels)]
     for root, depth in search_roots:

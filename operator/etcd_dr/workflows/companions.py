@@ -56,9 +56,10 @@ class CompanionRequest:
 
 
 def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: Context) -> GatheredFiles:
-    """Collect the files.
+    """Collect the control-plane files to save with a snapshot.
 
-    Raises ConfigError if required encryption is off, or FileUnreadable if a required file is missing.
+    Raises ConfigError if the files must be encrypted but encryption is disabled, and FileUnreadable if a required file
+    is missing.
     """
     settings = request.settings
     if not settings.allow_unencrypted and not any(stage.name == "age" for stage in encoder.stages):
@@ -164,9 +165,10 @@ def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink:
 def find_missing_companions(
     plane: ControlPlane, facts: CompanionsFacts | None, *, deadline: float
 ) -> Mapping[str, tuple[str, ...]]:
-    """Return the missing absolute paths by node, omitting nodes that are unreachable or have all files.
+    """Return the absolute paths of the companion files that are missing from each node.
 
-    `deadline` is the timeout for each file in seconds.
+    Nodes that are unreachable or have no missing files are omitted from the result. `deadline` is the timeout for
+    checking each file, in seconds.
     """
     if facts is None:
         return {}
@@ -193,13 +195,14 @@ def _exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool
 def choose_replacement_files(
     plane: ControlPlane, files: Sequence[CompanionFile], requested: Sequence[str], *, deadline: float
 ) -> Mapping[str, Mapping[str, str]]:
-    """Select the existing files to replace on each node, as a mapping of node to path to companion file name.
+    """Select the files on each node that should be replaced with the copies saved with a snapshot.
 
-    `requested` contains absolute paths of files or directories, or `all`. A file is replaced only if it differs from
-    the saved copy. Static pod manifests are never replaced, because the kubelet would start the pods immediately.
+    `requested` contains absolute paths of files or directories, or `all`. A file is selected only if it exists and
+    differs from the saved copy. Static pod manifests are never selected, because the kubelet would start the pods
+    immediately.
 
-    Unreachable nodes are omitted. `deadline` is the timeout for each file in seconds. Raises UsageError if a requested
-    path matches no companion file.
+    The result has the form `{node: {path: companion file name}}` and omits unreachable nodes. `deadline` is the timeout
+    for reading each file, in seconds. Raises UsageError if a requested path matches no companion file.
     """
     paths = sorted({path for file in files if _MANIFESTS not in (path := parse_name(file.name)[1])})
     for root in requested:
@@ -256,10 +259,10 @@ def _choose_for_node(
 
 
 def _select_companion(files: Sequence[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
-    """Return the companion file for a path on a node, if any.
+    """Return the saved companion file to restore at `path` on a node, or None if there is no such file.
 
-    All nodes must share one service account key pair, so the most common version of those keys is used. One node may
-    already have been reinstalled with new keys when the snapshot was taken.
+    For the service account keys, the version that most nodes had is returned, because all nodes must use the same key
+    pair. The saved versions can differ if a node was reinstalled with new keys before the snapshot was taken.
     """
     node_file = find_companion(files, node=node, path=path)
     versions = [file for file in files if parse_name(file.name)[1] == path]

@@ -40,9 +40,10 @@ def write_maintenance_record(archive: Archive, record: MaintenanceRecord) -> Non
 
 
 def await_defragmentation(archive: Archive, pause: Pause) -> bool:
-    """Wait for a running defragmentation to finish or expire, and return whether one was running.
+    """Wait until a running defragmentation finishes or its record expires. Return whether one was running.
 
-    This waits only for the current member, so that maintenance cannot starve snapshots or recoveries. Raises Cancelled.
+    This function waits only for the member that is currently being defragmented, so that defragmenting further members
+    cannot keep delaying a snapshot or recovery. Raises Cancelled if the wait is interrupted.
     """
     clock = archive.context.clock
     running = try_read_maintenance_record(archive).running(clock.now())

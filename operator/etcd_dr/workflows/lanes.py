@@ -23,13 +23,13 @@ class Lane:
 
 
 class Lanes:
-    """Runs named background tasks (lanes) concurrently, and tolerates tasks that hang. This class is thread-safe.
+    """Runs named background tasks (lanes) concurrently, and tolerates tasks that hang.
 
-    Each task runs in a daemon thread, so a blocked lookup cannot delay process exit. A task should save each result
-    immediately, so that partial results are available if it hangs.
+    This class is thread-safe. Each task runs in a daemon thread, so a blocked task cannot delay process exit. A task
+    should save each result immediately, so that partial results are available if it hangs.
 
-    A task is rejected if another task with the same name is still running, so at most one thread leaks per name. It is
-    also rejected if `limit` tasks are already running.
+    A new task is rejected if `limit` tasks are already running, or if a task with the same name is still running. Hung
+    tasks can therefore leak at most one thread per name.
     """
 
     def __init__(self, clock: Clock, *, limit: int = 128) -> None:

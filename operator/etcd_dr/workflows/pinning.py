@@ -1,4 +1,4 @@
-"""Connections for requests that are meant for one specific member."""
+"""Helpers that pin a connection to one etcd member, so that all requests reach that member."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ def connect_to_member(connector: EtcdConnector, endpoint: str, member_id: int) -
 
 
 def pin_by_name(connection: EtcdMember, name: str, *, deadline: float) -> int | None:
-    """Pin a connection to the member that a recovery plan refers to by `name`, and return the member's ID.
+    """Pin a connection to the member that has the given name, and return the member's ID.
 
-    Plans identify members by name because a restore changes their IDs. The ID is appended only if two members share a
-    name. Returns None without pinning if the name matches no single member, or if the endpoint is a learner, which does
-    not serve the member list.
+    Recovery plans identify members by name, because a restore changes the member IDs. If two members have the same
+    name, the plan appends the member ID to the name.
+
+    Returns None and leaves the connection unpinned if `name` does not match exactly one member, or if the endpoint is a
+    learner. Learners do not serve the member list.
     """
     try:
         members = connection.member_list(linearizable=False, deadline=deadline).members

@@ -1,10 +1,11 @@
 """Streams snapshot data from a member to the store, and from the store to a local file.
 
-Partial data is never accepted. A stream needs a valid trailing checksum, an upload must be committed, and a download
+Partial data is never accepted. A stream must end with a valid checksum, an upload must be committed, and a download
 must match the digests in the manifest.
 
-Every upload is read back, which is the `stored` verification level. A missing or different object fails the
-verification, and any other read error makes it inconclusive.
+Every uploaded object is read back and compared with the data that was sent. This check is the `stored` verification
+level. If the object is missing or different, the verification fails. If any other read error occurs, the result is
+inconclusive.
 """
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ from etcd_dr.ports.files import FileSink, atomic_file
 from etcd_dr.workflows.archive import Archive
 
 BLOCK_BYTES = 1 << 20
-"""The block size into which etcd's 32 KiB messages are combined.
+"""The size of the blocks that are assembled from etcd's 32 KiB snapshot messages.
 
-Larger blocks are cheaper per byte to hash, write and compress, and these operations release the GIL.
+Hashing, writing and compressing are more efficient with large blocks, and these operations release the GIL.
 """
 
 
@@ -49,11 +50,13 @@ def receive_stream(
     context: Context,
     on_first_message: Callable[[], object] = lambda: None,
 ) -> CheckedStream:
-    """Pass a snapshot stream to `write` in blocks. The trailing checksum is written last, and only if it is valid.
+    """Receive a snapshot stream and pass it to `write` in blocks.
 
-    `on_first_message` is called when the member starts sending, at which point the snapshot's content is fixed. The
-    caller must close the stream. Raises StreamBroken if the snapshot is incomplete or corrupt, or Cancelled. Errors
-    from the stream and from `write` are propagated.
+    The trailing checksum is written last, and only if it is valid. `on_first_message` is called when the member starts
+    sending. From that time on, the snapshot's content cannot change. The caller must close the stream.
+
+    Raises StreamBroken if the snapshot is incomplete or corrupt, and Cancelled if the operation is canceled. Errors
+    from the stream and from `write` propagate.
     """
     check = StreamCheck(subject=subject)
     pending: list[bytes] = []
@@ -173,10 +176,11 @@ class StoredCopy:
 
 
 class _Gmac:
-    """A GMAC (NIST SP 800-38D) for comparing two byte streams about ten times faster than with SHA-256.
+    """Computes a GMAC (NIST SP 800-38D) to compare two byte streams. GMAC is about 10 times as fast as SHA-256.
 
-    `key` must be random, used for only one comparison, and never leave the process. Two different streams of up to 4
-    TiB then have equal tags with a probability below 2^-89, even if an attacker chose them.
+    `key` must be random, must be used for only one comparison, and must never leave the process. Under these
+    conditions, the probability that two different streams of up to 4 TiB have the same tag is below 2^-89, even if an
+    attacker chose the streams.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -198,8 +202,8 @@ class _Gmac:
 class SnapshotUploader:
     """Encodes, uploads and reads back a snapshot while another thread receives it.
 
-    After `run` exits, `may_be_visible` indicates whether the uploaded object may exist in the store. It is also true if
-    the response to the commit request was lost.
+    After `run` exits, `may_be_visible` indicates whether the uploaded object may exist in the store. The flag is true
+    if the upload was committed, or if the response to the commit request was lost.
     """
 
     def __init__(self, archive: Archive, key: str, *, encoder: Encoder) -> None:
@@ -227,7 +231,10 @@ class SnapshotUploader:
         return StoredCopy(digest, size_bytes, check, (storing, reading))
 
     def _read_back(self, digest: Digest) -> ReadBackResult:
-        """Compare the stored object with the uploaded bytes by GMAC. A match implies that `digest` also matches."""
+        """Read the stored object and compare its GMAC with the GMAC of the uploaded bytes.
+
+        If the GMACs match, the stored object is known to have the given `digest`.
+        """
         written = self._written
         downloaded = _Gmac(self._secret)
         try:
@@ -277,9 +284,10 @@ class DecodedSnapshot:
     decode_error: SnapshotDamaged | None = None
 
     def problem(self, manifest: Manifest) -> SnapshotDamaged | None:
-        """Return any mismatch with the manifest.
+        """Return an error if the snapshot could not be decoded or does not match its manifest, or None if valid.
 
-        The stored bytes take precedence, because their damage causes decoding errors.
+        If the stored bytes are damaged, that damage is reported instead of any decoding error, because it is the
+        underlying cause.
         """
         detail = self.stored.detail
         if not self.stored.finding:
@@ -310,7 +318,10 @@ def read_plain(
     phase_name: str,
     skip_plain_digest: bool = False,
 ) -> DecodedSnapshot:
-    """Run `decode_stored`, and raise SnapshotDamaged if the data does not match the manifest."""
+    """Decode a stored snapshot and pass the data to `write`, as `decode_stored` does.
+
+    Raises SnapshotDamaged if the data does not match the manifest.
+    """
     with archive.context.phase(phase_name, total_bytes=manifest.stored_size_bytes):
         decoded = decode_stored(archive, manifest, write, decoder=decoder, skip_plain_digest=skip_plain_digest)
     if (problem := decoded.problem(manifest)) is not None:
@@ -326,14 +337,14 @@ def decode_stored(
     decoder: Decoder,
     skip_plain_digest: bool = False,
 ) -> DecodedSnapshot:
-    """Decode a stored snapshot to `write`, and return the sizes and digests for the caller to check.
+    """Decode a stored snapshot, pass the data to `write`, and return the sizes and digests to check.
 
-    Set `skip_plain_digest` if the caller validates every record. The digest of the stored bytes is then sufficient,
-    which saves about half a second per GB.
+    If `skip_plain_digest` is set, only the stored bytes are hashed and the decoded data is not, which saves about half
+    a second per GB. Use this option if the caller validates every database record.
 
-    If the decoder finds damage, the error is returned in the result. The rest of the object is still read to determine
-    whether it changed in the store. Raises StoreError, IdentityMissing, DecryptionFailed, UnsupportedFormat, Cancelled
-    or an error from `write`.
+    If the decoder finds damaged data, the error is returned in the result. The rest of the object is still read to
+    determine whether the object was modified in the store. Raises StoreError, IdentityMissing, DecryptionFailed,
+    UnsupportedFormat, Cancelled or an error from `write`.
     """
     key = archive.layout.data(manifest.snapshot_id)
     url = archive.store.url(key)

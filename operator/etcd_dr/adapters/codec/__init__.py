@@ -209,7 +209,11 @@ class _DecodedOutput:
 def _split_stages(
     stages: tuple[StageFacts, ...], *, subject: str
 ) -> tuple[tuple[StageFacts, ...], StageFacts | None, tuple[StageFacts, ...]]:
-    """Return the stages before decryption, the age stage (or None) and the remaining stages, in decoding order."""
+    """Split the encoding stages of a file at the age encryption stage.
+
+    Returns the stages to decode before decryption, the age stage, and the remaining stages, in decoding order. The age
+    stage is None if the file is not encrypted.
+    """
     decode_order = tuple(reversed(stages))
     for stage in decode_order:
         if stage.name != "age" and stage.name not in UNPACKABLE_STAGES:

@@ -89,10 +89,10 @@ class NoMatchingIdentity(Exception):
 
 @dataclass(frozen=True, slots=True)
 class AgeProgram:
-    """Runs the `age` program, searching `directories` before PATH.
+    """Runs the `age` program, which is looked up first in `directories` and then in PATH.
 
-    Partial output is never accepted. Unless `age` reads all input and succeeds, the methods raise ToolMissing or
-    ToolFailed.
+    Partial output is never accepted. The methods raise ToolMissing or ToolFailed if `age` is missing, fails or does not
+    read all of its input.
     """
 
     directories: tuple[Path, ...] = ()
@@ -101,7 +101,7 @@ class AgeProgram:
         self.encrypt(iter(()), lambda _data: None, recipients=recipients)
 
     def make_post_quantum_pair(self) -> tuple[str, str]:
-        """Return a new post-quantum recipient and its identity."""
+        """Generate a post-quantum key pair, and return the recipient (public key) and identity (private key)."""
         program = shutil.which("age-keygen", path=self._search_path)
         if program is None:
             raise _missing_program_error("age-keygen")
@@ -217,7 +217,8 @@ class AgeRecipient:
 class AgeIdentity:
     """A private key for decryption.
 
-    `recipient` is safe to display. It is the public key if known, and otherwise describes the key's source file.
+    `recipient` is safe to display. It contains the public key or, if the public key is unknown, a description of the
+    file that the private key came from.
     """
 
     recipient: str
@@ -303,7 +304,10 @@ def _read_identities(path: Path) -> Iterator[AgeIdentity]:
 
 
 def _find_recipient_comment(text: str, number: int) -> str:
-    """Return the public key that key generators write in a comment above each identity, or an empty string."""
+    """Return the public key from the comment above the identity on line `number`.
+
+    Key generators write such a comment above each identity. Returns an empty string if the comment is missing.
+    """
     for line in reversed(text.splitlines()[: number - 1]):
         if not line.lstrip().startswith("#"):
             break
@@ -365,7 +369,10 @@ def _redact(error: Exception) -> Exception:
 
 
 def encrypt(chunks: Iterator[bytes], write: Write, *, recipients: Sequence[AgeRecipient], program: AgeProgram) -> None:
-    """Encrypt `chunks` and pass the output to `write` in 64 KiB blocks. Exceptions from both propagate."""
+    """Encrypt `chunks` and pass the output to `write` in 64 KiB blocks.
+
+    Exceptions raised by `chunks` or `write` propagate to the caller.
+    """
     if needs_program(recipients):
         program.encrypt(chunks, write, recipients=[recipient.text for recipient in recipients])
         return
@@ -387,7 +394,7 @@ def decrypt(
     encrypted_to: Sequence[str],
     subject: str,
 ) -> None:
-    """Decrypt binary or ASCII-armored `chunks` to `write`.
+    """Decrypt binary or ASCII-armored `chunks` and pass the plaintext to `write`.
 
     Raises DecryptionFailed if no identity matches, SnapshotDamaged if the data is corrupt, and UnsupportedFormat if the
     file requires a passphrase.
@@ -435,15 +442,15 @@ def format_recipients(recipients: Sequence[str]) -> str:
 
 
 class _PyrageStreams:
-    """A reader and a writer for pyrage that preserve the exceptions raised in their callbacks.
+    """Provides read and write callbacks to pyrage, and preserves the exceptions that they raise.
 
-    pyrage converts callback exceptions to its own error types. It also ignores a failure of the last write, because a
-    destructor flushes its `BufWriter`. A full disk would then appear to be a successful upload. This class records the
-    first exception, and `run` raises it again.
+    pyrage converts callback exceptions to its own error types. It also ignores a failure of the last write, because its
+    `BufWriter` is flushed in a destructor. As a result, an upload to a full disk would appear to succeed. To prevent
+    this, the class records the first exception, and `run` raises it again.
 
-    The callbacks are generators because a pending signal handler runs at the next Python instruction. In a function,
-    that instruction precedes the `try` block, so the handler's exception would be lost. A generator resumes inside the
-    `try` block.
+    The callbacks are generators so that exceptions from signal handlers are recorded too. Python runs a pending signal
+    handler as soon as it enters a callback. An ordinary function has not reached its `try` block at that point, whereas
+    a generator resumes inside its `try` block.
     """
 
     def __init__(self, chunks: Iterator[bytes], write: Write, *, can_replay: bool = False) -> None:
@@ -460,7 +467,10 @@ class _PyrageStreams:
         self.writer = SimpleNamespace(write=write_calls.send, flush=write_calls.__next__)
 
     def run(self, function: Callable[..., object], keys: Sequence[AgeRecipient | AgeIdentity]) -> Exception | None:
-        """Call a pyrage streaming function and return its error, if any. Callback exceptions are raised instead."""
+        """Call a pyrage streaming function, and return the error that it raised, or None on success.
+
+        If the read or write callback raised an exception, that exception is raised again.
+        """
         failure: Exception | None = None
         try:
             function(self.reader, self.writer, [key.handle for key in keys])
@@ -471,7 +481,11 @@ class _PyrageStreams:
         return failure
 
     def replay(self) -> Iterator[bytes]:
-        """Yield the input from the start after no identity matched. Little more than the header is buffered."""
+        """Yield the input again from the beginning, so that decryption can be retried with other keys.
+
+        Call this only if pyrage found no matching identity. pyrage has read little more than the file header at that
+        point, so only that part has to be buffered.
+        """
         yield from self._replay_buffer or ()
         yield bytes(self._unread)
         yield from self._chunks

@@ -1,9 +1,12 @@
-"""Extract the key of one age file, and decrypt that file with it. Only the fetch Job uses this module.
+"""Extracts the file key from an age-encrypted file, and decrypts the file with that key.
 
-The Job must not receive the user's identity, because that would decrypt every snapshot. It receives the random key of
-one file instead (age-encryption.org/v1, "File key"). Neither pyrage nor the `age` program exposes that key, so this
-module implements the two steps of the specification, for X25519 identities only. It rejects every file that the
-specification rejects. All other decryption uses pyrage or `age`.
+This module exists only for the Kubernetes Job that downloads a snapshot. The Job must not receive the user's private
+key, which can decrypt every snapshot. Instead, it receives the random key that encrypts a single file
+(age-encryption.org/v1, "File key").
+
+Neither pyrage nor the `age` program exposes the file key, so this module implements key extraction and decryption
+itself. It supports only X25519 identities, and it rejects every file that is invalid under the age specification. All
+other decryption uses pyrage or `age`.
 """
 
 from __future__ import annotations
@@ -146,7 +149,7 @@ def _read_x25519_stanza(arguments: Sequence[bytes], body: bytes) -> _X25519Stanz
 
 
 def _decode_base64(text: bytes) -> bytes:
-    """Decode base64 in the only form that age allows: canonical and without padding. Raises ValueError."""
+    """Decode base64 text. Raises ValueError unless the text is canonical and unpadded, as age requires."""
     decoded = base64.b64decode(text + b"=" * (-len(text) % 4), validate=True)
     if base64.b64encode(decoded).rstrip(b"=") != text:
         raise ValueError("the base64 encoding is not canonical")
@@ -154,7 +157,7 @@ def _decode_base64(text: bytes) -> bytes:
 
 
 def _unwrap_stanza(stanza: _X25519Stanza, private_key: X25519PrivateKey, *, subject: str) -> bytes | None:
-    """Return the file key, or None if the stanza is for another recipient."""
+    """Decrypt the file key in an age header stanza. Return None if the stanza is for another recipient."""
     try:
         secret = private_key.exchange(X25519PublicKey.from_public_bytes(stanza.share))
     except ValueError as error:

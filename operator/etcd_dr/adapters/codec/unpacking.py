@@ -60,7 +60,10 @@ class Unpacker:
             data = self._strip_padding(self._decompressor.unused_data)
 
     def _strip_padding(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Strip the padding that tape drives, `dd` and editors append. No valid frame starts with these bytes."""
+        """Strip the padding that tape drives, `dd` and editors append after compressed data.
+
+        This is safe because no valid frame starts with a padding byte.
+        """
         return bytes(data).lstrip(b"\0\t\n\r\x1a ")
 
     def finish(self) -> None:
@@ -101,7 +104,8 @@ class Unpacker:
 class ZstdUnpacker(Unpacker):
     """Decompresses a zstd stream incrementally.
 
-    zstandard cannot limit the output of a call, so the input is split into 4 KiB slices that expand to at most 128 MiB.
+    The zstandard library cannot limit how much output one call produces. To bound memory use, the input is split into 4
+    KiB slices, each of which expands to at most 128 MiB.
     """
 
     def __init__(self, subject: str) -> None:
@@ -168,7 +172,7 @@ def _make_stdlib_unpacker(subject: str, stage_name: str, compression: str) -> Un
 class RangeExtractor:
     """Extracts one file from a streamed archive.
 
-    The stage must specify the file's location, because an archive's index may come last.
+    `stage` must specify the offset and size of the file, because the archive's index may be at the end of the stream.
     """
 
     def __init__(self, subject: str, stage: StageFacts) -> None:

@@ -1,13 +1,16 @@
 """A continuous feed of key changes from etcd's Watch API, optimized for low CPU cost per event.
 
 - Events are sliced from the raw response bytes. A response is fully parsed only if it contains control fields.
-- The watch is a `unary_stream` call, so the iterating thread reads the connection itself. This takes a third of the CPU
-  time of two threads. etcd keeps the watch open after the client half-closes (etcd: api/v3rpc/watch.go, recvLoop).
-- A response contains all events of a transaction, or of up to 1,000 missed revisions. Fragmentation is requested only
-  temporarily, to get past an oversized response. etcd recomputes a fragment's size for each event, which costs the
-  member seconds of CPU time for a deletion of 10,000 keys.
-- The cluster's current revision comes from a linearizable read. Periodic progress notifications arrive only every ten
-  minutes, and requested notifications can overtake events (etcd-io/etcd#15220).
+- The watch is a `unary_stream` call, so the thread that iterates over the feed also reads from the connection. Using
+  two threads would take three times as much CPU time. This call type works because etcd keeps the watch open after the
+  client closes its side of the stream (etcd: api/v3rpc/watch.go, recvLoop).
+- A response can be large, because it contains all events of a transaction, or of up to 1,000 missed revisions. If a
+  response is too large, the feed temporarily asks etcd to split responses into fragments. Fragmentation is normally off
+  because etcd recomputes the fragment size for each event, which takes seconds of CPU time when 10,000 keys are
+  deleted.
+- The cluster's current revision is obtained with a linearizable read instead of from progress notifications. Periodic
+  notifications arrive only every ten minutes, and requested notifications can arrive before earlier events
+  (etcd-io/etcd#15220).
 """
 
 from __future__ import annotations
@@ -26,10 +29,11 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import ClusterPosition, ReceivedChanges
 
 MAX_WATCH_RESPONSE_BYTES = 32 << 20
-"""The size limit of a watch response, enough for a deletion of about 300,000 keys.
+"""The maximum size of a watch response, which is enough to report the deletion of about 300,000 keys.
 
-Processing a response takes up to ten times its size in memory. Fragments fit within the limit, because they are bounded
-by etcd's request size limit (1.5 MB by default, with a recommended maximum of 10 MB).
+The size is limited because processing a response can use ten times its size in memory. If etcd splits a larger response
+into fragments, each fragment is below this maximum, because it is bounded by etcd's request size limit (1.5 MB by
+default, with a recommended maximum of 10 MB).
 """
 _REQUIRE_LEADER_METADATA = (("hasleader", "true"),)  # etcd: api/v3rpc/rpctypes/metadatafields.go
 _FRAGMENT_FIELD = 7
@@ -87,7 +91,8 @@ class GrpcChangeFeed:
     def _status(self, seconds: float) -> rpc_pb2.StatusResponse:
         """Return the member's status, or an empty response if access is denied.
 
-        etcd 3.5.30 can deny Status to a user who may read all keys. The feed works without the status.
+        etcd 3.5.30 can reject the Status request even if the user is allowed to read all keys. The error is ignored
+        because the change feed works without the status.
         """
         try:
             response: rpc_pb2.StatusResponse = self._connection.request("Status", rpc_pb2.StatusRequest(), seconds)
@@ -145,9 +150,10 @@ class GrpcChangeFeed:
                 self._call.cancel()
 
     def _read_watch(self, *, until_unfragmented: bool) -> Iterator[ReceivedChanges]:
-        """Yield complete revisions from the current watch until it closes.
+        """Yield key changes from the current watch until it closes, never splitting a revision.
 
-        If `until_unfragmented` is set, stop after the first response with events that was not split into fragments.
+        If `until_unfragmented` is true, stop as soon as etcd delivers events in a response that is not split into
+        fragments.
         """
         revisions: list[list[bytes]] = []
         leases: set[int] = set()
@@ -278,8 +284,8 @@ class GrpcChangeFeed:
 def split_watch_response(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]]:
     """Split a serialized `WatchResponse` into events without fully parsing it.
 
-    Returns a (revision, lease ID, bytes) tuple for each event, and the numbers of all other fields except the header.
-    Raises Malformed or IndexError if the message is invalid.
+    Returns a list with a (revision, lease ID, bytes) tuple for each event, and a set with the protobuf field numbers of
+    the other fields in the response, excluding the header. Raises Malformed or IndexError if the message is invalid.
     """
     offset = 0
     end = len(raw)

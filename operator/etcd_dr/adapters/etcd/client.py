@@ -100,7 +100,10 @@ class GrpcEtcdMember(_GrpcEtcdClient):
         return tuple(Alarm(row.memberID, kinds.get(row.alarm, f"UNKNOWN-{row.alarm}")) for row in response.alarms)
 
     def validate_downgrade(self, minor: str, *, deadline: float) -> None:
-        """Raise EtcdError if the leader would reject a downgrade to `minor`. This can pass while a member is down."""
+        """Raise EtcdError if the leader would reject a downgrade to the minor version `minor`.
+
+        The validation can succeed even if a member is down.
+        """
         request = rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.VALIDATE, version=minor)
         self._request("Downgrade", request, deadline)
 
@@ -271,7 +274,10 @@ class GrpcEtcdConnector:
         )
 
     def _log_in_at_voter(self, deadline: RpcDeadline, *, exclude: str) -> Metadata | None:
-        """Authenticate with another voting member, or return None if none is reachable. Raises grpc.RpcError."""
+        """Authenticate with a voting member other than `exclude`, and return gRPC metadata with the token.
+
+        Returns None if no such member is reachable. Raises grpc.RpcError if authentication fails.
+        """
         candidates = [endpoint for endpoint in self.endpoints if endpoint != exclude]
         for remaining_count in range(len(candidates), 0, -1):
             with closing(self._open(candidates[-remaining_count])) as voter:

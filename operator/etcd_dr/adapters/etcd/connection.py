@@ -108,12 +108,12 @@ _CHANNEL_OPTIONS: list[tuple[str, int | str]] = [
 class MemberChannel:
     """A gRPC channel with a callable for each etcd RPC. Calls on a closed channel raise ValueError.
 
-    All RPCs are registered in the constructor, before another thread can close the channel, because gRPC crashes the
-    process if a channel is closed during registration.
+    gRPC crashes the process if a channel is closed while an RPC is being registered. The constructor therefore
+    registers all RPCs before another thread can close the channel.
 
-    Watch responses are returned as raw bytes (see `adapters/etcd/changes.py`). `Watch` sends a single request, so the
-    iterating thread can read the responses itself. `OpenWatch` keeps the request stream open, which etcd's gRPC proxy
-    requires.
+    There are two watch callables, and both return responses as raw bytes (see `adapters/etcd/changes.py`). `Watch`
+    sends a single request, which lets the calling thread read the responses directly. `OpenWatch` keeps the request
+    stream open, as etcd's gRPC proxy requires.
     """
 
     def __init__(self, channel: grpc.Channel) -> None:
@@ -133,13 +133,14 @@ class MemberChannel:
 
 
 class ChannelDialer:
-    """Opens and owns the gRPC channels to one address. `open_channel` must return a new, independent channel.
+    """Opens and owns the gRPC channels to one address.
 
-    An address may route to several members, so up to three connections are attempted within one dial timeout. If one
-    hangs, the others start in parallel. Rejected certificates and errors from etcd are not retried.
+    The address may route to several members, so up to three connections are attempted within one dial timeout. If the
+    first attempt hangs, further attempts run in parallel with it. An attempt is not retried if a certificate is
+    rejected or etcd returns an error.
 
-    Each attempt sends a gRPC health check, which etcd serves without authentication, database access or quorum. Any
-    response counts as success.
+    Each attempt calls `open_channel`, which must return a new, independent channel, and then sends a gRPC health check.
+    etcd answers this check without authentication, database access or quorum. Any response counts as success.
     """
 
     def __init__(
@@ -153,7 +154,10 @@ class ChannelDialer:
         self._is_closed = False
 
     def dial(self, seconds: float) -> MemberChannel:
-        """Return a channel on which the server responded within `seconds`, or raise the first grpc.RpcError."""
+        """Connect to the server, and return a channel on which it has responded.
+
+        If no connection attempt succeeds within `seconds`, the first grpc.RpcError is raised.
+        """
         first_failure: grpc.RpcError | None = None
         for _ in range(_MAX_CONNECTION_ATTEMPTS):
             channel = self._open()
@@ -196,7 +200,7 @@ class ChannelDialer:
             return channel
 
     def _race(self, original: MemberChannel, seconds: float) -> MemberChannel:
-        """Race new channels against a channel that has not responded yet, and return the first to respond."""
+        """Open more channels while `original` is still connecting, and return the first that gets a response."""
         stagger_seconds = self._dial_seconds / _MAX_CONNECTION_ATTEMPTS
         ends_at = self._monotonic() + seconds - min(seconds, stagger_seconds)
         completed: SimpleQueue[tuple[MemberChannel, Any]] = SimpleQueue()
@@ -231,7 +235,11 @@ class ChannelDialer:
 
 
 def _needs_relay(endpoint: Endpoint, material: TlsMaterial | None) -> bool:
-    """Return whether gRPC cannot make the connection itself. In that case the relay also handles TLS."""
+    """Return whether the connection must go through the local relay because gRPC cannot make it directly.
+
+    The relay is needed if a tunnel is used or certificate verification is disabled. In both cases, the relay also
+    handles TLS.
+    """
     return endpoint.tunnel is not None or (material is not None and material.skips_verification)
 
 
@@ -242,9 +250,9 @@ def open_channel(
     dial_seconds: float,
     max_message_bytes: int,
 ) -> grpc.Channel:
-    """Return a channel that connects on its first call. The caller must close it.
+    """Return a gRPC channel that connects when it is first used. The caller must close the channel.
 
-    `material` is None for an `http://` endpoint.
+    `material` contains the TLS settings, and is None for an `http://` endpoint.
     """
     target = relay_target or f"dns:///{join_host_port(endpoint.alias or endpoint.host, endpoint.port)}"
     # gRPC also uses the minimum reconnect backoff as the connection timeout. The value must fit in a C int.
@@ -302,8 +310,11 @@ class _DialWaitTimeout(grpc.RpcError):  # type: ignore[misc]  # gRPC has no type
 class MemberConnection:
     """A thread-safe connection to one etcd member, established on first use.
 
-    `log_in_elsewhere` obtains a token for a learner, or returns None if no voting member is reachable. The constructor
-    raises ConfigError for invalid settings, and MemberNotAsked if the Kubernetes API fails.
+    A learner cannot issue authentication tokens, so the `log_in_elsewhere` callback obtains a token from a voting
+    member. The callback returns None if no voting member is reachable.
+
+    The constructor raises ConfigError if the settings are invalid, and MemberNotAsked if a Kubernetes API request
+    fails.
     """
 
     def __init__(
@@ -393,9 +404,9 @@ class MemberConnection:
         return self.call(call, deadline)(request, timeout=deadline.remaining_seconds, metadata=self.metadata(deadline))
 
     def call(self, name: str, deadline: RpcDeadline) -> Any:
-        """Return the callable for an RPC, connecting if necessary.
+        """Return the callable that invokes the named RPC, connecting to the member first if necessary.
 
-        Raises grpc.RpcError, EtcdError or, if closed, ValueError.
+        Raises grpc.RpcError or EtcdError if connecting fails, and ValueError if this connection has been closed.
         """
         # Authenticate bypasses pinning, because the Status check can require a token. Tokens are valid on every member.
         if self._pinned_member_id is None or name == "Authenticate":
@@ -449,7 +460,10 @@ class MemberConnection:
         return int(response.header.member_id)
 
     def _connect(self, deadline: RpcDeadline) -> MemberChannel:
-        """Return the current channel, or a new one. Concurrent callers share the result, including a failure."""
+        """Return the current channel, opening a new channel if necessary.
+
+        Concurrent callers wait for the same connection attempt and receive the same channel or error.
+        """
         known_failures = len(self._failures)
         if not self._dial_lock.acquire(timeout=deadline.remaining_seconds):
             raise _DialWaitTimeout
@@ -482,7 +496,7 @@ class MemberConnection:
         self._dialer.drop(channel)
 
     def _discard_if_disconnected(self, rpc: Any, error: grpc.RpcError) -> bool:
-        """Discard the channel if its connection was lost, and return whether it was."""
+        """If `error` indicates a lost connection, discard the channel and return True."""
         if self.is_closed or not is_connection_failure(error):
             return False
         channel = self._channel
@@ -517,7 +531,10 @@ class MemberConnection:
             return self._metadata
 
     def log_in(self, deadline: RpcDeadline) -> Metadata:
-        """Return metadata with a new token, or empty metadata if authentication is disabled."""
+        """Authenticate with the member, and return gRPC metadata that contains the new token.
+
+        The metadata is empty if authentication is disabled.
+        """
         try:
             response = self.call("Authenticate", deadline)(self._login, timeout=deadline.remaining_seconds)
         except grpc.RpcError as error:
@@ -527,7 +544,7 @@ class MemberConnection:
         return (("token", response.token),)  # etcd: api/v3rpc/rpctypes/metadatafields.go
 
     def discard_stale_token(self, error: grpc.RpcError, rejected_metadata: Metadata) -> bool:
-        """Discard the token if it was stale, and return whether it was."""
+        """If `error` indicates that the authentication token is stale, discard the token and return True."""
         if self._login is None or not is_stale_token(error):
             return False
         with self._auth_lock:

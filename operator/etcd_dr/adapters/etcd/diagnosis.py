@@ -35,7 +35,10 @@ if TYPE_CHECKING:  # cryptography is slow to import
 def explain_connection(
     endpoint: Endpoint, material: TlsMaterial | None, *, seconds: float, now: datetime
 ) -> EtcdError | None:
-    """Reconnect to diagnose a failure, allowing `seconds` for each step. Return None if no cause is found."""
+    """Open a test connection to a member, and return an error that explains why connections fail.
+
+    Returns None if no cause is found. `seconds` is the timeout for each step of the test.
+    """
     try:
         context = None if material is None else create_verifying_context(material, protocols=("h2",))
     except ConfigError:

@@ -95,7 +95,10 @@ def is_connection_failure(error: grpc.RpcError) -> bool:
 
 
 def is_tls_failure(error: grpc.RpcError) -> bool:
-    """Return whether either side rejected the other's certificate. A connection reset does not count."""
+    """Return whether the error means that the client or server certificate was rejected.
+
+    A connection reset is not considered a TLS failure.
+    """
     return any(marker in error_detail(error) for marker in _TLS_ERROR_MARKERS)
 
 
@@ -120,10 +123,11 @@ def is_too_large(error: grpc.RpcError) -> bool:
 
 
 def is_from_grpc_proxy(health_check_error: grpc.RpcError) -> bool:
-    """Return whether a failed gRPC health check identifies `etcd grpc-proxy`.
+    """Return whether the error from a gRPC health check shows that the server is `etcd grpc-proxy`.
 
-    Every member serves the health service (v3rpc/grpc.go), and the proxy does not (etcdmain/grpc_proxy.go). Unlike the
-    proxy's member list, this does not depend on its flags.
+    Every etcd member implements the health service (v3rpc/grpc.go), but the proxy does not (etcdmain/grpc_proxy.go).
+    This test is more reliable than inspecting the member list, because the list that a proxy returns depends on its
+    flags.
     """
     is_unimplemented = health_check_error.code() is _Code.UNIMPLEMENTED
     return is_unimplemented and error_detail(health_check_error).startswith("unknown service")

@@ -1,11 +1,13 @@
-"""Reads a running member's key history since its last compaction.
+"""Reads the history of key changes that a running member has kept since its last compaction.
 
-- A watch that starts too early returns the compact revision, and a second watch from the next revision replays all
-  changes in order. Reading stops at the revision that was current when the watch was created.
-- The entire history is kept in memory, so responses of any size are accepted. Fragmenting them would put much more
-  load on the member.
+- A first watch starts at an old revision. If that revision has been compacted, etcd responds with the compaction
+  revision, and a second watch replays all later changes in order. Reading stops at the revision that was current when
+  the watch was created.
+- Responses of any size are accepted, because the entire history is kept in memory anyway. Splitting responses into
+  fragments would put much more load on the member.
 - Kubernetes Events are discarded on arrival. They account for most writes and are not worth restoring.
-- Past values are read one key at a time. These reads can fail, because kube-apiserver compacts every five minutes.
+- Past values are read one key at a time. These reads can fail, because kube-apiserver compacts the history every five
+  minutes.
 """
 
 from __future__ import annotations
@@ -104,9 +106,10 @@ class MemberHistory:
         )
 
     def _watch(self, since: int) -> _WatchHistory:
-        """Read the changes from revision `since` to the current revision.
+        """Read the key changes from revision `since` to the current revision.
 
-        If `since` has been compacted, the result has no changes. Otherwise its `compact_revision` is 0.
+        If `since` has been compacted, the result contains no changes, and its `compact_revision` is the revision of the
+        compaction. If `since` is still available, `compact_revision` is 0.
         """
         deadline = RpcDeadline(self._deadline, monotonic=self._connection.monotonic)
         create_request = rpc_pb2.WatchCreateRequest(key=EVERY_KEY, range_end=EVERY_KEY, start_revision=since)

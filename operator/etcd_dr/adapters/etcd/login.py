@@ -22,8 +22,9 @@ _BCRYPT_HASH = re.compile(rb"\$2[abxy]?\$(\d\d)\$[./A-Za-z0-9]{53}")
 class ConfiguredLogin:
     """Hashes and checks the configured etcd password with bcrypt, as etcd does (auth/store.go).
 
-    Passwords are truncated to 72 bytes, because Go's bcrypt ignores the rest and Python's bcrypt rejects it. A stored
-    hash whose cost factor would take minutes to check is treated as a mismatch.
+    Passwords are truncated to 72 bytes, because Go's bcrypt ignores any further bytes, whereas Python's bcrypt rejects
+    longer passwords. If the cost factor of a stored hash is so high that the check would take minutes, the password is
+    treated as not matching.
     """
 
     def __init__(self, section: EtcdSection) -> None:

@@ -44,7 +44,10 @@ class TlsRelay:
         self._loop = LoopThread(f"relay {endpoint.address}")
 
     def listen(self, *, is_single_use: bool = False) -> str:
-        """Open a socket and return its gRPC target. Raises ValueError after `close`, as gRPC does."""
+        """Open a listening socket, and return the target address that gRPC uses to connect to it.
+
+        Raises ValueError if the relay has been closed, as a closed gRPC channel does.
+        """
         listener = socket.socket(socket.AF_UNIX)
         listener.bind("")
         listener.listen()

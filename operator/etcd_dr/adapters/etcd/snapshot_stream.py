@@ -1,10 +1,10 @@
-"""Streaming of a snapshot from an etcd member, with a stall timeout and a total timeout.
+"""Streams a snapshot from an etcd member, with a stall timeout and a total timeout.
 
-- If a member hangs while its TCP connection stays alive, gRPC blocks forever and keepalives do not help. A watchdog
-  thread cancels the call instead. It counts only the time spent waiting for a message, so that a slow object store is
-  not mistaken for a stalled member.
-- The total timeout is a gRPC deadline, which is propagated to the member. It includes the consumer's time, because an
-  open stream holds a read transaction on the member regardless of which side is slow.
+- If a member hangs while its TCP connection stays alive, gRPC blocks forever, even with keepalives. A watchdog thread
+  therefore cancels the call after the stall timeout. The watchdog counts only the time spent waiting for a message, so
+  that a slow object store is not mistaken for a stalled member.
+- The total timeout is a gRPC deadline, which is propagated to the member. It includes the time that the caller spends
+  processing the data, because the member keeps a read transaction open until the stream ends.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ from etcd_dr.ports.etcd import SnapshotChunk
 
 
 class GrpcSnapshotStream:
-    """A snapshot download from one member. The deadlines start at construction, and the RPC starts on iteration."""
+    """Downloads a snapshot from one member.
+
+    The timeouts start when this object is created, but the request is not sent until iteration begins.
+    """
 
     def __init__(self, connection: MemberConnection, *, stall_deadline: float, total_deadline: float) -> None:
         self._connection = connection
@@ -152,7 +155,10 @@ class GrpcSnapshotStream:
 
 
 class StallWatchdog:
-    """A timer that calls `on_stall` once, from a background thread, if it stays armed for `stall_seconds`."""
+    """A timer that detects a stalled stream.
+
+    If `disarm` is not called within `stall_seconds` after `arm`, a background thread calls `on_stall` once.
+    """
 
     def __init__(self, *, stall_seconds: float, on_stall: Callable[[], None], monotonic: Callable[[], float]) -> None:
         self._stall_seconds = stall_seconds

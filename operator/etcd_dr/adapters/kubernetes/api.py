@@ -145,10 +145,10 @@ class WatchEvent:
 
 
 class KubernetesApi:
-    """A client for one Kubernetes API server. It can be reused after `close`.
+    """A client for one Kubernetes API server. The client can still be used after `close` is called.
 
-    `cluster` is the server's name in the kubeconfig. `log_in` reloads the credentials, or returns None to keep the
-    current ones.
+    `cluster` is the server's name in the kubeconfig. The `log_in` callback returns reloaded credentials, or None if the
+    client should keep its current credentials.
     """
 
     def __init__(
@@ -179,10 +179,10 @@ class KubernetesApi:
     def pages(
         self, path: str, *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, accept: str = JSON
     ) -> Iterator[KubernetesObject]:
-        """Yield all pages of a collection at one resourceVersion. `seconds` applies to each page.
+        """List a collection and yield each page of results. `seconds` is the timeout for each page.
 
-        If that version expires (after five minutes), the last page contains the entire collection at a newer version,
-        so items can repeat.
+        All pages normally have the same resourceVersion, which expires after five minutes. If it expires during the
+        listing, the entire collection is fetched again and yielded as the last page, so items can appear twice.
         """
         continue_token = ""
         while True:
@@ -274,16 +274,21 @@ class KubernetesApi:
         )
 
     def delete(self, path: str, *, uid: str | None = None, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS) -> None:
-        """Delete an object. Raises ResourceMissing if it does not exist, and ResourceConflict if its UID differs."""
+        """Delete an object.
+
+        Raises ResourceMissing if the object does not exist, and ResourceConflict if `uid` is given and does not match
+        the object's UID.
+        """
         self._request_json(
             "DELETE", path, body=None if uid is None else {"preconditions": {"uid": uid}}, seconds=seconds
         )
 
     @contextmanager
     def watch(self, path: str, *, since: str, seconds: int) -> Iterator[ResourceWatch]:
-        """Watch a collection from the resourceVersion `since`. The server closes the watch after `seconds`.
+        """Watch a collection for changes after the resourceVersion `since`.
 
-        Raises HistoryExpired, on entry or during iteration, if the server no longer has that version.
+        The server closes the watch after `seconds`. If the server no longer has that resourceVersion, HistoryExpired is
+        raised, either when the context is entered or during iteration.
         """
         query = {"watch": "true", "allowWatchBookmarks": "true", "resourceVersion": since}
         target = f"{path}?{urlencode({**query, 'timeoutSeconds': str(seconds)})}"
@@ -376,7 +381,7 @@ class KubernetesApi:
         accept: str = JSON,
         preload_content: bool = True,
     ) -> urllib3.BaseHTTPResponse:
-        """Send one request. The caller must convert `TRANSPORT_ERRORS`."""
+        """Send one HTTP request. The caller must translate `TRANSPORT_ERRORS` into etcd-dr errors."""
 
         def send(transport: KubernetesTransport, login_headers: dict[str, str]) -> urllib3.BaseHTTPResponse:
             headers = {"Accept": accept, **login_headers}
@@ -429,7 +434,10 @@ class KubernetesApi:
         return send(transport, headers)
 
     def _renew_login(self) -> None:
-        """Replace the transport, because a TLS connection keeps the client certificate that it was opened with."""
+        """Reload the credentials and replace the connection pool.
+
+        New connections are needed because an open TLS connection keeps using its original client certificate.
+        """
         if (login := self._log_in()) is not None:
             previous = self._transport
             self._transport = KubernetesTransport(login)
@@ -445,7 +453,11 @@ class KubernetesApi:
 
 
 def _is_login_rejected(error: Exception) -> bool:
-    """Return whether the credentials were rejected. A proxy that terminates TLS does so during the handshake."""
+    """Return whether the error means that the credentials were rejected.
+
+    The API server rejects credentials with HTTP 401, whereas a proxy that terminates TLS rejects a client certificate
+    during the handshake.
+    """
     if isinstance(error, ApiDenied):
         return error.context.get("status") == 401
     return _CERTIFICATE_ALERT.search(str(error)) is not None

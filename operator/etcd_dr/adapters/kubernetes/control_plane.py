@@ -1,10 +1,12 @@
-"""Control-plane checks through one kube-apiserver: readiness, leader leases, node status and a test pod.
+"""Checks the health of the control plane through one kube-apiserver.
 
-The test pod is created only after its service account exists. Otherwise, the API rejects the pod with an error that is
-indistinguishable from a missing permission.
+The checks cover readiness, leader leases, node status and whether a test pod can run.
 
-The pod runs `kube-apiserver --version`, because that image is already on every control-plane node. It requests no
-resources, so it fits on a full node, and it meets the restricted Pod Security Standard.
+The test pod is created only after its service account exists, because the API server reports a missing service account
+with an error that is indistinguishable from a missing permission.
+
+The pod runs `kube-apiserver --version`, because the kube-apiserver image is already on every control-plane node. The
+pod requests no resources, so it can be scheduled on a full node. It meets the restricted Pod Security Standard.
 """
 
 from __future__ import annotations
@@ -229,7 +231,10 @@ def _readiness(node: KubernetesObject) -> NodeReadiness:
 
 
 def _pending_signing_requests(requests: Sequence[KubernetesObject]) -> tuple[SigningRequest, ...]:
-    """Return the pending requests, except those superseded by a newer approved or denied request."""
+    """Return the pending certificate signing requests.
+
+    A request is skipped if a newer request from the same node to the same signer has been approved or denied.
+    """
     oldest_first = sorted(requests, key=lambda request: str(request["metadata"].get("creationTimestamp") or ""))
     pending: dict[str, SigningRequest] = {}
     for request in oldest_first:

@@ -53,9 +53,9 @@ class ProviderKey(NamedTuple):
 
 
 class AtRestDecryptor:
-    """A `ValueDecryptor` for one EncryptionConfiguration.
+    """A `ValueDecryptor` that uses the keys in one EncryptionConfiguration.
 
-    `on_failure` is called for each object whose key is missing or wrong.
+    `on_failure` is called for each object that cannot be decrypted because its encryption key is missing or wrong.
     """
 
     def __init__(
@@ -135,7 +135,10 @@ _DECRYPTORS: dict[str, Callable[[bytes, bytes, bytes], bytes]] = {
 
 
 class _StringScalarLoader(yaml.SafeLoader):
-    """A YAML loader that keeps plain scalars as strings, because a key may be called 2026-03-09, 007, null or yes."""
+    """A YAML loader that parses all unquoted scalars as strings.
+
+    This preserves encryption key names such as `2026-03-09`, `007`, `null` or `yes`.
+    """
 
 
 _StringScalarLoader.yaml_implicit_resolvers = {"<": [("tag:yaml.org,2002:merge", re.compile("^<<$"))]}
@@ -158,7 +161,10 @@ def read_keys(body: bytes, subject: str) -> AtRestDecryptor:
 
 
 def parse_encryption_config(body: bytes, *, subject: str) -> tuple[ProviderKey, ...]:
-    """Return the configured keys, which exclude KMS keys. Raises ConfigError."""
+    """Parse an EncryptionConfiguration and return its encryption keys, excluding KMS keys.
+
+    Raises ConfigError if the configuration is invalid.
+    """
     document = _parse_document(body, subject)
     if not isinstance(document, dict) or not isinstance(document.get("resources"), list):
         raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the resources list is missing")

@@ -7,7 +7,10 @@ from typing import Any
 
 
 def without_empty(document: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy without None values and empty strings, which API servers up to 1.20 treat as null."""
+    """Return a copy of `document` without the fields that are None or an empty string.
+
+    API servers up to Kubernetes 1.20 treat these values as null.
+    """
     return {key: value for key, value in document.items() if value is not None and value != ""}
 
 

@@ -19,8 +19,9 @@ _MICRO_TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.%fZ"
 class KubernetesLeases:
     """Stores the leader election state of a group of operator replicas in one Lease per etcd cluster.
 
-    A label identifies the group. Takeover requests (`wanted_by`) and the leader's status are annotations, so that the
-    Lease fields keep their standard meaning. `seconds` is the timeout for each API call.
+    A label on each Lease identifies the group. The leader's status and requests to take over leadership (`wanted_by`)
+    are stored in annotations, so that the Lease fields keep their standard meaning. `seconds` is the timeout for each
+    API call.
     """
 
     def __init__(self, api: KubernetesApi, *, group: str, clusters: Iterable[str], seconds: float) -> None:
@@ -63,7 +64,10 @@ class KubernetesLeases:
         return self._parse_lease(self._api.replace(f"{self._path}/{name}", body, seconds=self._seconds))
 
     def _parse_lease(self, document: KubernetesObject) -> LeaseRecord:
-        """Parse a Lease. Missing fields are treated as empty, because another program may have written it."""
+        """Convert a Lease object to a `LeaseRecord`.
+
+        Missing fields are treated as empty, because another program may have written the Lease.
+        """
         metadata: KubernetesObject = document.get("metadata") or {}
         spec: KubernetesObject = document.get("spec") or {}
         annotations: KubernetesObject = metadata.get("annotations") or {}

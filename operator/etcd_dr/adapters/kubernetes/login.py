@@ -50,9 +50,10 @@ def open_api(
     namespace: str | None = None,
     impersonates: Impersonation | None = None,
 ) -> KubernetesApi:
-    """Create a client without contacting the server. Raises ConfigError or ApiDenied.
+    """Create a Kubernetes API client without contacting the server.
 
-    `kubeconfig` can be a colon-separated list of files. None selects the pod's service account.
+    `kubeconfig` can be a colon-separated list of files. If it is None, the pod's service account is used. Raises
+    ConfigError or ApiDenied if the credentials cannot be loaded.
     """
     if kubeconfig is None:
         login = _load_service_account()
@@ -102,7 +103,7 @@ def _load_kubeconfig(files: str, selected: _KubeconfigContext) -> KubernetesLogi
 
 
 def _reload(load: Callable[[], KubernetesLogin], server: str) -> KubernetesLogin | None:
-    """Return new credentials, or None if their source is now unreadable or points to a different server."""
+    """Reload the credentials. Return None if they cannot be read or now belong to a different server."""
     try:
         login = load()
     except ConfigError:

@@ -1,12 +1,14 @@
-"""Discovery of the URLs, credentials and network routes of etcd members that run in a StatefulSet.
+"""Discovers the URLs, credentials and network routes of etcd members that run in a StatefulSet.
 
-- Explicit settings take precedence, and no Secret is read for them. Discovered credentials stay in memory.
-- The StatefulSet is read on first use and then refreshed in the background to pick up Secret rotation and scaling. Only
-  the first call waits for the API. The last result stays in use while the API is unavailable.
-- From this machine, a member's hostname may not resolve, or may resolve to another cluster. It is used directly only
-  from inside the cluster, or after it has resolved to the pod's IP address. Other connections use a port-forward.
-- Discovery errors are not raised until a connection is opened. While no member is known, the StatefulSet's name serves
-  as a placeholder endpoint.
+- Configured settings take precedence over discovered values, and Secrets are read only to fill in missing settings.
+  Discovered credentials are kept only in memory.
+- The StatefulSet is read on first use and then refreshed in the background to detect rotated Secrets and scaling. Only
+  the first call waits for the API. While the API is unavailable, the last result is used.
+- On this machine, a member's hostname might not resolve, or might resolve to another cluster. If this process runs
+  inside the cluster, or the hostname has resolved to the pod's IP address, connections use the hostname directly. All
+  other connections use a port-forward.
+- Discovery errors are not raised until a connection is opened. Until a member has been discovered, the StatefulSet's
+  name serves as a placeholder endpoint.
 """
 
 from __future__ import annotations
@@ -53,7 +55,10 @@ def _cached_members(configured: EtcdInPods) -> StatefulSetMembers:
 
 @dataclass(frozen=True)
 class _MemberDiscovery:
-    """`etcd` describes the first pod. `hosts` maps hostnames and IP addresses to pod names."""
+    """The result of discovering the etcd members in a StatefulSet.
+
+    `etcd` describes the member in the first pod. `hosts` maps hostnames and IP addresses to pod names.
+    """
 
     section: EtcdSection
     fault: ConfigError | MemberNotAsked | None = None
@@ -77,7 +82,7 @@ class StatefulSetMembers:
         return self._current_discovery().section.endpoints or (f"statefulset/{self._configured.pods.statefulset}",)
 
     def section(self) -> EtcdSection:
-        """Return the settings, including discovered values.
+        """Return the etcd connection settings, including the values discovered from the StatefulSet.
 
         Raises ConfigError or MemberNotAsked if discovery failed.
         """
@@ -89,7 +94,10 @@ class StatefulSetMembers:
 
     @property
     def is_forwarded(self) -> bool:
-        """Whether connections go through the API server, or would if the members were known."""
+        """Whether connections to the members use a port-forward through the API server.
+
+        If no members have been discovered yet, this indicates whether a port-forward would be used.
+        """
         return not self._is_direct
 
     def uses_port_forward(self) -> bool:
@@ -117,9 +125,10 @@ class StatefulSetMembers:
         return replace(endpoint, tunnel=tunnel)
 
     def refresh(self) -> None:
-        """Read the StatefulSet again.
+        """Read the StatefulSet again and update the discovered connection settings.
 
-        On failure, keep the previous result, or fall back to the explicit settings if they are sufficient.
+        If the read fails, the last successful result is kept. If there is no such result, the configured settings are
+        used, provided that they are sufficient to connect.
         """
         self._refreshed_at = self._monotonic()
         configured = self._configured
@@ -199,10 +208,11 @@ class StatefulSetMembers:
         )
 
     def _credentials(self, etcd: PodEtcd, files: CredentialFinder, *, uses_tls: bool) -> dict[str, object]:
-        """Return the credentials, with unset values filled in from the pods' Secrets.
+        """Return the etcd client credentials, with unset values filled in from the pods' Secrets.
 
-        An explicit client certificate may identify an etcd user, so a password is then added only if a username is set.
-        Previous values are kept if a Secret is deleted, because running members still accept them.
+        If a client certificate is configured without a username, no password is looked up, because the certificate may
+        already identify an etcd user. If a Secret has been deleted, the credentials that were read from it earlier are
+        kept, because running members still accept them.
         """
         configured = self._configured
         credentials = {
@@ -296,9 +306,9 @@ def _read_pod_etcd(statefulset: StatefulSet, pod: str, report: StatefulSetReport
 
 
 def _client_urls(members: Sequence[PodEtcd], files: CredentialFinder) -> tuple[tuple[str, ...], str | None]:
-    """Return the members' client URLs and the TLS server name to verify.
+    """Return the members' client URLs and an optional override for the TLS server name.
 
-    The server name is None unless the certificate covers none of the per-pod hostnames.
+    The override is normally None. It is set only if the server certificate is not valid for any of the pod hostnames.
     """
     first = members[0]
     if all(pod_urls := [etcd.advertised_url or "" for etcd in members]):
@@ -321,7 +331,8 @@ def _client_urls(members: Sequence[PodEtcd], files: CredentialFinder) -> tuple[t
 def _hosts(members: Sequence[PodEtcd], report: StatefulSetReport) -> Iterator[tuple[str, str]]:
     """Yield a (host, pod name) pair for every advertised hostname and pod IP address.
 
-    Running pods come last, so that a Service name that all pods advertise maps to a running pod.
+    Several pods may advertise the same Service name. Running pods are yielded last, so that a dictionary built from the
+    pairs maps such a name to a running pod.
     """
     for etcd in sorted(members, key=lambda etcd: "running" in report.status(etcd.pod).get("state", {})):
         urls = [*etcd.urls("advertise-client-urls"), *etcd.urls("initial-advertise-peer-urls")]

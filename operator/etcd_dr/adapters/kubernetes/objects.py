@@ -25,9 +25,9 @@ _ACCEPT_METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8
 READ_SECONDS = 30.0
 """The read timeout, which allows for slow conversion webhooks of custom resources."""
 WRITE_SECONDS = 70.0
-"""The write timeout, which exceeds kube-apiserver's own 60 s limit (--request-timeout).
+"""The timeout for write requests, which exceeds kube-apiserver's own 60 s limit (--request-timeout).
 
-Each admission webhook can take 30 s, and mutating webhooks run sequentially.
+Writes can be slow because each admission webhook can take 30 s, and mutating webhooks run sequentially.
 """
 _RETRY_BUDGET_SECONDS = 120.0
 
@@ -35,7 +35,8 @@ _RETRY_BUDGET_SECONDS = 120.0
 class KubernetesObjects:
     """An `ObjectServer` implementation that uses the Kubernetes API. Closing it also closes `api`.
 
-    If an overloaded server responds with Retry-After, `pause` is called to wait, for up to two minutes per call.
+    If an overloaded server responds with a Retry-After header, this class calls `pause` to wait before retrying. Each
+    API call waits for at most two minutes.
     """
 
     def __init__(

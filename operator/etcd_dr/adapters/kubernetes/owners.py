@@ -1,11 +1,16 @@
-"""Read-only detection of the controllers and scripts ("owners") that could interfere with a StatefulSet's recovery.
+"""Detects the controllers and scripts ("owners") that could interfere with the recovery of a StatefulSet.
+
+Detection does not modify the cluster. It reports the commands that pause each owner.
 
 - Each function in `_DETECTORS` recognizes one kind of owner from the StatefulSet's labels, annotations, owner
-  references or pod template. They are listed in pause order, so an owner precedes the owners that it manages.
-- If an owner's resource is forbidden or is in another cluster, its state is unknown. This is never an error.
-- No pause command restarts a pod, because Bitnami's scripts delete data when a pod stops or starts.
-- The user can confirm with an annotation that an owner is paused. Its value is an expiration time, so that a forgotten
-  annotation does not apply to the next incident, or `true` for a controller that never modifies the StatefulSet.
+  references or pod template. The functions are listed in the order in which the owners must be paused, so an owner
+  precedes the owners that it manages.
+- If access to an owner's resource is denied, or the resource is in another cluster, the owner's state is reported as
+  unknown and no error is raised.
+- The pause commands never restart a pod, because Bitnami's scripts delete data when a pod stops or starts.
+- The user can add an annotation to confirm that an owner is paused. The annotation's value is normally an expiration
+  time, so that a forgotten annotation does not apply to the next incident. For a controller that never modifies the
+  StatefulSet, the value can be `true`.
 """
 
 from __future__ import annotations
@@ -24,10 +29,16 @@ from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetR
 from etcd_dr.errors import ApiDenied, KubernetesError, ResourceMissing
 
 PAUSED_ANNOTATION_PREFIX = "etcd-dr.io/paused-"
-"""The prefix of the StatefulSet annotation that confirms that an owner is paused. The owner's name follows it."""
+"""The prefix of the StatefulSet annotation with which the user confirms that a controller is paused.
+
+The full annotation key is this prefix followed by the controller's name.
+"""
 _CONFIRMATION_LIFETIME = timedelta(hours=24)
 _MIN_PAUSE = timedelta(hours=1)
-"""The minimum remaining duration of a pause. A shorter pause could expire during the recovery."""
+"""The minimum time for which a controller must remain paused.
+
+A shorter pause could expire during the recovery.
+"""
 _ACCEPT_METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
 _REVERTS_TEMPLATE = (
     "reverts changes to the StatefulSet's pod template, which could start the pods before their data is restored"
@@ -80,7 +91,7 @@ class _OwnerScan:
         return (reference["name"] for reference_group, reference in self.owner_references() if reference_group == group)
 
     def read(self, resource: str, namespace: str, name: str = "", **query: str) -> _ResourceResult:
-        """Read an object, or a list if `name` is empty.
+        """Read the named object, or list all objects of the resource type if `name` is empty.
 
         `resource` uses kubectl's notation, such as `jobs.batch`. An empty `namespace` selects all namespaces.
         """
@@ -126,11 +137,13 @@ def _annotation_commands(namespace: str, resource: str, name: str, values: Mappi
 
 
 def _argo_application(scan: _OwnerScan) -> str:
-    """Return the Argo CD Application that tracks the StatefulSet, as `NAME` or `NAMESPACE_NAME`, or an empty string.
+    """Return the name of the Argo CD Application that tracks the StatefulSet, or "" if there is none.
 
-    An operator may copy the tracking annotation from its own resource, so the annotation must refer to this
-    StatefulSet. Argo CD before 3.0 uses a label that most Helm charts also set, so the label is used only if Argo CD is
-    a field manager. See "Resource Tracking" in the Argo CD documentation.
+    The name has the form `NAME` or `NAMESPACE_NAME`. Argo CD's tracking annotation is ignored if it refers to another
+    object, because an operator may have copied the annotation from its own resource.
+
+    Before version 3.0, Argo CD tracks objects with a label. Because most Helm charts set the same label, it is used
+    only if Argo CD is a field manager of the StatefulSet. See "Resource Tracking" in the Argo CD documentation.
     """
     application, _, tracked = scan.annotation_or_label("argocd.argoproj.io/tracking-id").partition(":")
     if tracked:
@@ -182,9 +195,10 @@ def _detect_argo_cd(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_flux_kustomization(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Detect a Flux Kustomization (see "Kustomization" in the Flux documentation).
+    """Detect a Flux Kustomization that manages the StatefulSet.
 
-    It is paused with an annotation on the StatefulSet, which can be checked without additional permissions.
+    Reconciliation is paused by annotating the StatefulSet, so no additional permissions are needed to check whether it
+    is paused. See "Kustomization" in the Flux documentation.
     """
     group = "kustomize.toolkit.fluxcd.io"
     report = scan.report
@@ -209,10 +223,10 @@ def _detect_flux_kustomization(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_flux_helm_release(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Detect a Flux HelmRelease.
+    """Detect a Flux HelmRelease that manages the StatefulSet.
 
-    The commands use the field manager `flux-client-side-apply`, because a Kustomization would revert any other kubectl
-    change.
+    The suggested pause and resume commands use the field manager `flux-client-side-apply`, because a Flux Kustomization
+    would revert kubectl changes made with any other field manager.
     """
     group = "helm.toolkit.fluxcd.io"
     if name := scan.annotation_or_label(f"{group}/name"):
@@ -231,7 +245,10 @@ def _detect_flux_helm_release(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_helm(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Detect a Helm operation that may be in progress. A release remains pending if Helm was killed."""
+    """Detect a pending Helm release, which indicates that a Helm operation may be in progress.
+
+    A release also remains pending if Helm was killed during an operation.
+    """
     if not (name := scan.annotation_or_label("meta.helm.sh/release-name")):
         return
     namespace = scan.annotation_or_label("meta.helm.sh/release-namespace") or scan.report.namespace
@@ -300,8 +317,10 @@ def _detect_hypershift(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_etcd_druid(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Detect etcd-druid, which ignores the values of its pause annotations ("Managing ETCD Clusters" in its
-    documentation).
+    """Detect whether etcd-druid manages the StatefulSet.
+
+    etcd-druid is paused if both pause annotations are present on its Etcd resource, regardless of their values. See
+    "Managing ETCD Clusters" in the etcd-druid documentation.
     """
     namespace = scan.report.namespace
     resource = f"etcds.{_DRUID}"
@@ -320,9 +339,10 @@ def _detect_etcd_druid(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_etcd_operator(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Detect etcd-operator, which has no pause setting and must be scaled to zero.
+    """Detect whether etcd-operator manages the StatefulSet.
 
-    The Deployment's name and namespace are the defaults (etcd-io/etcd-operator, config).
+    etcd-operator has no pause setting, so its Deployment must be scaled to zero. The Deployment is assumed to have the
+    default name and namespace (etcd-io/etcd-operator, config).
     """
     namespace = "etcd-operator-system"
     deployment = "etcd-operator-controller-manager"
@@ -362,9 +382,10 @@ def _detect_other_controllers(scan: _OwnerScan) -> Iterator[OwningController]:
 def _detect_bitnami_script(
     scan: _OwnerScan, setting: ScriptSetting, disarm: Callable[[list[str]], list[str]]
 ) -> Iterator[OwningController]:
-    """Yield an owner for a Bitnami script that is enabled, or that the user has marked as paused.
+    """Yield an `OwningController` that describes a Bitnami script, if it is enabled or marked as paused.
 
-    Running pods keep their original settings. `disarm` returns the commands that disable the script in those pods.
+    Disabling the script in the pod template does not affect pods that are already running. The `disarm` callback
+    returns the commands that disable the script in those pods.
     """
     report = scan.report
     is_set = setting.is_in_template(report)
@@ -395,8 +416,8 @@ def _detect_bitnami_script(
 def _detect_bitnami_restore(scan: _OwnerScan) -> Iterator[OwningController]:
     """Detect Bitnami's disaster recovery script.
 
-    To disable it, the snapshots in the shared /snapshots directory are moved to a subdirectory. The script then exits
-    before it deletes any data.
+    The suggested pause command moves the snapshots in the shared /snapshots directory to a subdirectory. When the
+    script finds no snapshots, it exits without deleting any data.
     """
     script = 'mkdir -p /snapshots/aside && find /snapshots/ -maxdepth 1 -name "db-*" -exec mv {} /snapshots/aside/ ";"'
 
@@ -408,10 +429,10 @@ def _detect_bitnami_restore(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_bitnami_prestop(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Detect Bitnami's preStop hook.
+    """Detect Bitnami's preStop hook, which removes the member from the cluster.
 
-    The hook skips `member remove` if it cannot open its log, so a dangling symlink disables it. The next container
-    start removes the symlink.
+    The hook skips `member remove` if it cannot open its log file, so it can be disabled by replacing that file with a
+    dangling symlink. The symlink is removed the next time the container starts.
     """
 
     def disarm(pods: list[str]) -> list[str]:
@@ -441,7 +462,10 @@ _DETECTORS = (
 def find_owners(
     api: KubernetesReader, report: StatefulSetReport, *, now: datetime | None = None
 ) -> tuple[OwningController, ...]:
-    """Return all owners of a StatefulSet, including paused ones. Only resources that it refers to are queried."""
+    """Return the controllers and scripts that could interfere with the recovery of a StatefulSet.
+
+    The result includes those that are already paused. Only resources that the StatefulSet refers to are queried.
+    """
     if report.statefulset is None:
         return ()
     scan = _OwnerScan(api, report, report.statefulset, now or datetime.now(UTC))

@@ -32,9 +32,10 @@ _STALL_SECONDS = 60.0  # applies within a frame; the caller enforces timeouts be
 
 
 class PortForward:
-    """A `Tunnel` to a pod's port that uses one thread per connection.
+    """A `Tunnel` that forwards connections to a pod's port, using one thread per connection.
 
-    `is_loopback_closed` means that etcd does not listen on localhost, where a port-forward connects.
+    Set `is_loopback_closed` if etcd does not listen on the pod's localhost address, which is the address that a
+    port-forward connects to.
     """
 
     def __init__(
@@ -64,7 +65,8 @@ class PortForward:
         if self._opened_at - max(self._requested_at, time.monotonic() - seconds) <= seconds / 2:
             return None
         return MemberNotAsked(
-            f"opening the port-forward through the Kubernetes API took {self._opened_at - self._requested_at:.1f} s (the "
+            f"opening the port-forward through the Kubernetes API took {self._opened_at - self._requested_at:.1f} s "
+            "(the "
             f"request timeout is {seconds:.3g} s)",
             subject=self._url,
             next_step="Increase the timeout, for example with --command-timeout 30s.",
@@ -189,7 +191,8 @@ class PortForward:
 def raise_if_forward_is_denied(api: StatefulSetApi, pod: str, *, seconds: float) -> None:
     """Open and close a port-forward to a running pod, and raise ApiDenied if that is not permitted.
 
-    Other failures are ignored, because the pod has no open port and `exec` already tests the rest of the connection.
+    Other failures are ignored, because the pod used in this test does not listen on any port, and the caller tests
+    connectivity separately with `exec`.
     """
     path = f"{api.path_of('pods', pod)}/portforward"
     try:
@@ -217,7 +220,10 @@ def _is_ready(pod: Document) -> bool:
 
 
 def _receive_chunk(local: socket.socket) -> bytes:
-    """Read from the local socket. Return empty bytes if the client disconnected, which is not a tunnel failure."""
+    """Read a chunk from the local socket, or return empty bytes if the client has disconnected.
+
+    A client disconnect is not treated as a tunnel failure.
+    """
     try:
         return local.recv(_CHUNK_BYTES)
     except OSError:

@@ -1,10 +1,11 @@
-"""The operator's EtcdSnapshot, EtcdDrill and EtcdRecovery custom resources.
+"""Reads and writes the operator's EtcdSnapshot, EtcdDrill and EtcdRecovery custom resources.
 
 The schemas are in charts/etcd-dr/files/crds, and the interfaces are in `ports/operator.py`.
 
-- An invalid spec marks the request as malformed instead of raising an error, so that the operator can report the reason
-  in the status.
-- A status always includes every field, with null for unset ones, so that a merge patch removes old values.
+- If a resource has an invalid spec, no error is raised. The parsed request is marked as malformed, so that the operator
+  can report the reason in the status.
+- A status update always includes every field. Unset fields are sent as null, so that the merge patch removes their old
+  values.
 - `lastTransitionTime` changes only when a condition's status changes (sig-architecture api-conventions.md, Conditions).
 """
 
@@ -134,9 +135,9 @@ class KubernetesRequestApi:
 
 
 def require_recovery_permissions(pods: StatefulSetApi) -> None:
-    """Raise ApiDenied if the operator is not bound to the recovery Role.
+    """Raise ApiDenied if the operator is not bound to the Role that grants recovery permissions.
 
-    Without this check, an assessment would report every PVC as inaccessible.
+    Without this check, the missing permissions would cause the recovery assessment to report every PVC as inaccessible.
     """
     if permission := pods.missing_recovery_permission():
         raise ApiDenied(
@@ -230,7 +231,7 @@ def _recovery_fields(result: RecoveryResourceDetails | None) -> dict[str, Any]:
 def compose_status(kind: RequestKind, status: RequestStatus, *, observed: object, now: datetime) -> dict[str, Any]:
     """Build the status of a custom resource.
 
-    `observed` contains the generation and conditions from when the request was read.
+    `observed` contains the generation and conditions that the resource had when it was read.
     """
     generation, conditions = observed if isinstance(observed, tuple) else (None, ())
     error = None
@@ -294,9 +295,9 @@ def format_optional_time(timestamp: datetime | None) -> str | None:
 
 
 def _validate_spec(spec: Mapping[str, Any]) -> str:
-    """Return the first schema violation, if any.
+    """Return a message that describes the first schema violation in `spec`, or "" if the spec is valid.
 
-    The API server misses violations if the CRD's schema is absent or outdated.
+    This check is needed because the API server accepts invalid specs if the CRD's schema is missing or outdated.
     """
     if not isinstance(spec.get("cluster"), str) or not spec["cluster"]:
         return "spec.cluster must be the name of a cluster"

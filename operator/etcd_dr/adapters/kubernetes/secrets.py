@@ -1,9 +1,11 @@
-"""Discovery of etcd client credentials in the Secrets and ConfigMaps of a StatefulSet's pods.
+"""Discovers etcd client credentials in the Secrets and ConfigMaps of a StatefulSet's pods.
 
-- The etcdctl settings in the container's environment or probes take precedence.
-- Otherwise, the CA is the one that signed the server certificate. The client certificate must be signed by the members'
-  `--trusted-ca-file`, allow client authentication and have its private key available.
-- Secrets are read only when needed. ApiDenied is raised if a Secret is forbidden and there is no alternative.
+- If the container's environment or probes contain etcdctl settings, the credentials in those settings are used.
+- If there are no such settings, the mounted files are searched for the CA that signed the server certificate and for a
+  client certificate. The client certificate must be signed by a CA in the members' `--trusted-ca-file`, allow client
+  authentication and have its private key available.
+- Secrets are read only when needed. ApiDenied is raised if access to a Secret is denied and the credentials are not
+  available elsewhere.
 """
 
 from __future__ import annotations
@@ -90,8 +92,10 @@ class CredentialFinder:
         return None
 
     def find_login(self, etcd: PodEtcd, *, user: str | None) -> tuple[str, InMemoryFile] | None:
-        """Return the username and password file from the pod template, unless they are missing or belong to another
-        user.
+        """Return the etcd username and password file that the pod template specifies.
+
+        Returns None if the template specifies no credentials, or if `user` is given and the credentials belong to a
+        different user.
         """
         variables = etcd.command.environment
         name, _, password = etcd.etcdctl_options.get("user", "").partition(":")
@@ -109,7 +113,10 @@ class CredentialFinder:
         return None
 
     def _mounted_files(self, etcd: PodEtcd) -> Iterator[InMemoryFile]:
-        """Yield the files of all mounted Secrets and ConfigMaps, then raise ApiDenied if any object was forbidden."""
+        """Yield the files of all Secrets and ConfigMaps that the pod mounts.
+
+        If access to any of these objects is denied, ApiDenied is raised after all readable files have been yielded.
+        """
         denied = None
         for kind, name in mounted_resources(etcd.statefulset):
             try:
@@ -152,7 +159,10 @@ def _is_signed_by(chain: Sequence[x509.Certificate], ca_file: InMemoryFile | Non
 
 
 def _is_client_certificate(chain: Sequence[x509.Certificate]) -> bool:
-    """Exclude root CAs, which etcd would accept, because etcd-dr must not use a CA's private key."""
+    """Return whether the first certificate in `chain` can be used as a client certificate.
+
+    A root CA certificate is rejected even though etcd would accept it, because etcd-dr must not use a CA's private key.
+    """
     with suppress(x509.DuplicateExtension, *_PARSE_ERRORS):
         for value in (extension.value for certificate in chain[:1] for extension in certificate.extensions):
             if isinstance(value, x509.BasicConstraints) and value.ca and chain[0].issuer == chain[0].subject:

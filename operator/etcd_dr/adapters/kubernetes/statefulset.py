@@ -19,11 +19,14 @@ from etcd_dr.hints import ShellCommand, hint
 
 VOLUMES_PATH = "/api/v1/persistentvolumes"
 _MIN_MINOR_VERSION = 30
-"""Kubernetes 1.30 is the first version with stable scheduling gates and an `exec` that can close standard input."""
+"""The oldest supported Kubernetes minor version.
+
+Kubernetes 1.30 is the first version in which scheduling gates are stable and `exec` can close standard input.
+"""
 
 
 def open_statefulset(section: PodsSection) -> StatefulSetApi:
-    """Create a client without contacting the server. The caller must close it."""
+    """Create a StatefulSet client without contacting the API server. The caller must close the client."""
     default_kubeconfig = Path("~/.kube/config").expanduser()
     is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ and not default_kubeconfig.exists()
     kubeconfig = section.kubeconfig or os.environ.get("KUBECONFIG") or (None if is_in_pod else default_kubeconfig)
@@ -95,7 +98,8 @@ class StatefulSetApi:
         version = self.api.get("/version").get("gitVersion", "")
         if (match := re.match(r"v1\.(\d+)", version)) and int(match[1]) < _MIN_MINOR_VERSION:
             raise KubernetesError(
-                f"PVC inspection and recovery require Kubernetes 1.{_MIN_MINOR_VERSION} or later (server version: {version})",
+                f"PVC inspection and recovery require Kubernetes 1.{_MIN_MINOR_VERSION} or later (server version: "
+                f"{version})",
                 subject=self.api.host,
                 next_step=hint(
                     "Snapshots and health checks are still supported. To download a snapshot for a manual restore, "
@@ -105,7 +109,7 @@ class StatefulSetApi:
             )
 
     def report(self, *, with_volumes: bool = True) -> StatefulSetReport:
-        """Fetch the StatefulSet and its related objects, omitting forbidden Secrets and ConfigMaps."""
+        """Fetch the StatefulSet and its related objects, skipping Secrets and ConfigMaps if access is denied."""
         statefulset = self.statefulset()
         templates = "|".join(map(re.escape, statefulset.pvc_names(""))) if statefulset else ".+"
         pvc_pattern = re.compile(rf"({templates})-{re.escape(self.name)}-\d+")

@@ -1,9 +1,10 @@
-"""A WebSocket to the `exec` or `portforward` endpoint of a pod, which stays open while it is idle.
+"""WebSocket connections to a pod's `exec` or `portforward` endpoint, with keepalive pings.
 
-Load balancers close idle connections. The HAProxy configuration in kubeadm's guide does so after 20 s. A stream
-therefore sends a ping after 5 s without incoming data, as kubectl does (client-go, remotecommand/websocket.go).
+Load balancers close idle connections. For example, the HAProxy configuration in kubeadm's guide has an idle timeout of
+20 s. A stream therefore sends a ping after 5 s without incoming data, as kubectl does (client-go,
+remotecommand/websocket.go).
 
-Use a stream from one thread, because a TLS connection is not thread-safe. Only `abort` may be called from another
+Use a stream from only one thread, because a TLS connection is not thread-safe. Only `abort` may be called from another
 thread.
 """
 
@@ -40,9 +41,9 @@ class PodStream:
             self._websocket.send_frame(_LargeFrame(1, 0, 0, 0, ABNF.OPCODE_BINARY, 0, message))
 
     def wait(self, seconds: float, *, other: socket.socket | None = None) -> tuple[bool, bool]:
-        """Wait for incoming data, and return whether this stream and `other` are readable.
+        """Wait for incoming data, and return two flags that indicate whether this stream and `other` are readable.
 
-        Returns early if a ping is due, so call it in a loop.
+        Call this method in a loop, because it returns early when a keepalive ping is due.
         """
         poller = select.poll()
         poller.register(self._connection, select.POLLIN)
@@ -82,7 +83,10 @@ class PodStream:
         self._connection.close()
 
     def _has_buffered_data(self) -> bool:
-        """Return whether a TLS layer holds data that poll() cannot see. An HTTPS proxy adds a second layer."""
+        """Return whether a TLS layer has buffered data, which poll() cannot detect.
+
+        A connection through an HTTPS proxy has two TLS layers, and both are checked.
+        """
         connection = self._connection
         if isinstance(connection, SSLTransport):
             if connection.sslobj.pending() or connection.incoming.pending:
@@ -92,7 +96,10 @@ class PodStream:
 
 
 class _LargeFrame(ABNF):
-    """A frame that is masked with NumPy (RFC 6455, 5.3). The library masks only about 50 MB/s across all threads."""
+    """A WebSocket frame that uses NumPy to mask its payload (RFC 6455, 5.3).
+
+    The masking code in websocket-client is limited to about 50 MB/s, regardless of the number of threads.
+    """
 
     def format(self) -> bytes:
         import numpy as np  # noqa: PLC0415 - numpy is slow to import, and only uploads need it

@@ -18,7 +18,10 @@ from kubernetes.client import ApiClient, Configuration
 from etcd_dr.errors import ConfigError
 
 _POOL_SIZE = 32
-"""The minimum pool size. The library defaults to five connections per CPU and discards extra ones with a warning."""
+"""The minimum size of the connection pool.
+
+By default, the kubernetes library keeps five connections per CPU and discards additional connections with a warning.
+"""
 _PROXY_SCHEMES = ("http", "https", "socks5", "socks5h", "socks4", "socks4a")
 
 
@@ -31,7 +34,10 @@ class KubernetesLogin:
 
 
 class KubernetesTransport:
-    """A connection pool for one login. Raises ConfigError if the proxy URL is invalid."""
+    """A pool of API server connections that use the same credentials.
+
+    The constructor raises ConfigError if the proxy URL is invalid.
+    """
 
     def __init__(self, login: KubernetesLogin) -> None:
         configuration = login.configuration
@@ -71,7 +77,10 @@ class KubernetesTransport:
         return headers
 
     def connect(self, *, seconds: float) -> socket.socket:
-        """Return a new connection to the server, after the proxy and TLS handshakes. The caller closes it."""
+        """Connect to the API server, complete any proxy and TLS handshakes, and return the socket.
+
+        The caller must close the socket.
+        """
         pool = self.pool
         # urllib3 has no public call for this. websocket-client has its own proxy code, which lacks HTTPS proxies.
         connection = pool._new_conn()  # noqa: SLF001

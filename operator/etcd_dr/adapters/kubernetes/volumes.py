@@ -1,11 +1,12 @@
-"""Rebinding of a StatefulSet's PVC to the PersistentVolume that it used before.
+"""Rebinds a StatefulSet's PVC to the PersistentVolume that it used before.
 
-- A volume whose `claimRef` has a name but no UID can be bound only to a PVC with that name. See "Reserving a
-  PersistentVolume" in the Kubernetes documentation.
-- A PVC's volume is immutable, so the PVC is recreated. If the StatefulSet controller recreates it first, that PVC also
-  gets the reserved volume. However, the controller creates a PVC only along with its pod.
-- A PVC is not deleted while a scheduled pod uses it (pvc-protection). To release it, etcd-dr deletes its own utility
-  pods, but never other pods.
+- The volume is reserved by giving its `claimRef` a name but no UID, so that only a PVC with that name can bind to it.
+  See "Reserving a PersistentVolume" in the Kubernetes documentation.
+- The PVC must be recreated, because the volume of an existing PVC cannot be changed. etcd-dr creates the new PVC
+  itself, because the StatefulSet controller creates a PVC only when it creates a pod. If the controller happens to
+  create the PVC first, that PVC still binds to the reserved volume.
+- Kubernetes does not delete a PVC while a scheduled pod uses it (pvc-protection). To let the deletion finish, etcd-dr
+  deletes its own utility pods, but never other pods.
 """
 
 from __future__ import annotations
@@ -76,9 +77,10 @@ class StatefulSetVolumes:
         return self._api.merge(f"{VOLUMES_PATH}/{volume['metadata']['name']}", {"metadata": precondition, "spec": spec})
 
     def _reserve(self, name: str, claim: str) -> tuple[Document, Document | None]:
-        """Reserve a volume for a PVC. Return the volume and the PVC, or None for a PVC that does not exist.
+        """Reserve a PersistentVolume for a PVC, and return both objects. The PVC is None if it does not exist.
 
-        The PVC is read after the volume, so that a binding established between the two reads is not undone.
+        The volume is read before the PVC. In the opposite order, this method could miss a binding that was established
+        between the two reads, and undo it.
         """
         try:
             volume: Document = self._api.get(f"{VOLUMES_PATH}/{name}")
@@ -100,7 +102,10 @@ class StatefulSetVolumes:
         return volume, pvc
 
     def _delete_pvc(self, claim: Document) -> str:
-        """Delete a PVC and the utility pods that use it, but retain its volume. Return a progress message."""
+        """Delete a PVC and the utility pods that use it, and return a progress message.
+
+        The PersistentVolume that is bound to the PVC is retained.
+        """
         name = claim["metadata"]["name"]
         pod_names = []
         if volume := claim["spec"].get("volumeName"):
@@ -126,7 +131,11 @@ class StatefulSetVolumes:
         return message
 
     def _create_pvc(self, name: str, volume: Document) -> None:
-        """Create a PVC with the volume's storage class and size, because the claim template may have changed."""
+        """Create a PVC that matches an existing PersistentVolume.
+
+        The storage class and size are copied from the volume, because the StatefulSet's claim template may have changed
+        since the volume was created.
+        """
         statefulset = self._statefulset.statefulset()
         volume_spec = volume["spec"]
         if statefulset is None:
@@ -155,7 +164,10 @@ class StatefulSetVolumes:
 
 
 def _belongs_to(volume: Document, claim: Document) -> bool:
-    """Return whether a volume and a PVC are bound or being bound. The controller updates the volume first."""
+    """Return whether a volume and a PVC are bound to each other or are in the process of being bound.
+
+    During binding, Kubernetes updates the volume before it updates the PVC.
+    """
     uid = (volume["spec"].get("claimRef") or {}).get("uid")
     requests_volume = claim["spec"].get("volumeName") == volume["metadata"]["name"]
     return bool(uid == claim["metadata"]["uid"] or (requests_volume and not uid))

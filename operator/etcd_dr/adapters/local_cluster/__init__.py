@@ -1,7 +1,7 @@
-"""Run a temporary etcd cluster on this machine, for `etcd-dr demo` and for tests.
+"""Runs a temporary etcd cluster on this machine, for `etcd-dr demo` and for tests.
 
-The members listen only on 127.0.0.1 and use mutual TLS. They exit with the parent process, even if it is killed. Their
-data is not durable. The caller must remove the cluster directory.
+The members listen only on 127.0.0.1 and use mutual TLS. They stop when the parent process exits or is killed. Their
+data is not written durably. The caller must remove the cluster directory.
 """
 
 from __future__ import annotations
@@ -160,7 +160,10 @@ class EtcdProcess:
             return False
 
     def wait_until(self, is_ready: Callable[[], bool], *, deadline_seconds: float) -> None:
-        """Poll `is_ready`. Raises MemberUnreachable if the process exits, and MemberTimeout after the deadline."""
+        """Wait until `is_ready` returns True.
+
+        Raises MemberUnreachable if the etcd process exits, and MemberTimeout if the deadline passes.
+        """
         deadline = time.monotonic() + deadline_seconds
         while not is_ready():
             if time.monotonic() >= deadline:
@@ -174,10 +177,10 @@ class EtcdProcess:
         return None if self._process is None else self._process.poll()
 
     def kill(self) -> None:
-        """Send SIGKILL to the member if it is running, and wait for it to exit.
+        """Send SIGKILL to the member if it is running, and wait for the process to exit.
 
-        Waiting only for the port is not enough. etcd closes peer connections slowly, so a replacement could conflict
-        with the old process.
+        It is not enough to wait until the member's port is closed. etcd closes its peer connections slowly, so a new
+        process could still conflict with the old process.
         """
         if self._process is not None:
             self._process.kill()
@@ -301,7 +304,10 @@ class LocalCluster:
             member.kill()
 
     def write_node_files(self, root: Path) -> Path:
-        """Write `root/NAME/node.json` for the local platform adapter, and return `root`."""
+        """Write `root/NAME/node.json` for each member, and return `root`.
+
+        The local platform adapter reads these files.
+        """
         for member in self.members:
             node = root / member.name
             node.mkdir(parents=True, exist_ok=True)

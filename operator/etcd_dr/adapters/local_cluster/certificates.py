@@ -53,13 +53,14 @@ class LocalAuthority:
         valid_from: datetime | None = None,
         valid_until: datetime | None = None,
     ) -> TlsFiles:
-        """Issue a certificate as `NAME.crt` and `NAME.key`.
+        """Issue a certificate, and write it to `NAME.crt` and its private key to `NAME.key`.
 
-        etcd uses `common_name` as the user name. It defaults to `name`, and is omitted if empty. Kubernetes uses
-        `organization` as the group.
+        `common_name` defaults to `name`. Pass an empty string to issue a certificate without a common name. etcd uses
+        the common name as the username, and Kubernetes uses `organization` as the group.
 
-        `serves` adds server authentication for loopback and `addresses`. Client authentication is always allowed,
-        because etcd servers connect to their peers and to themselves (gRPC gateway).
+        If `serves` is true, the certificate is valid as a server certificate for the loopback addresses and
+        `addresses`. It is always valid as a client certificate, because etcd servers connect to their peers and,
+        through the gRPC gateway, to themselves.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]

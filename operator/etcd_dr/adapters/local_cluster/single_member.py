@@ -1,7 +1,7 @@
-"""Run a temporary etcd member on a copy of a cluster's data, for drills and upgrade rehearsals.
+"""Runs a temporary etcd member on a copy of a cluster's data, for restore drills and upgrade rehearsals.
 
-The member must never be able to contact the original cluster. Its keys and logs are stored next to the data directory,
-and are deleted when it stops.
+The member must never be able to contact the original cluster. The member's TLS keys and logs are stored next to its
+data directory, and are deleted when the member stops.
 """
 
 from __future__ import annotations
@@ -70,10 +70,11 @@ def _runtime_directory(data_dir: Path, clock: Clock) -> Iterator[tuple[Path, Loc
 
 
 class TemporaryMemberHost:
-    """Runs a temporary etcd member on a restored data directory for a drill. Implements `MemberHost`.
+    """A `MemberHost` that runs a temporary etcd member on a restored data directory during a restore drill.
 
-    The member cannot reach the original cluster, because it has no peers, has a unique cluster token and listens only
-    on loopback. The client connects as root, because the snapshot may have authentication enabled.
+    The member has no peers, has a unique cluster token and listens only on loopback, so it cannot reach the original
+    cluster. etcd-dr connects to the member as the etcd user `root`, because authentication may be enabled in the
+    snapshot.
     """
 
     peer_url = "https://127.0.0.1:2380"  # a placeholder for the restored member list; never contacted
@@ -164,7 +165,10 @@ def _make_settings(program: EtcdProgram, data_dir: Path, *, name: str, tls: TlsF
 
 
 def _make_readiness_check(process: EtcdProcess, member: EtcdMember) -> Callable[[], bool]:
-    """Return a check that tries TCP first, because a gRPC call to a closed port is slower to fail."""
+    """Return a function that checks whether the member is ready to serve reads.
+
+    The function tries a TCP connection first, because a gRPC call takes longer to fail if the port is closed.
+    """
 
     def is_ready() -> bool:
         try:
@@ -238,11 +242,11 @@ os.execv(sys.argv[1], sys.argv[1:])
 
 
 class NetworkNamespaceHost:
-    """Runs etcd in a loopback-only network namespace for an upgrade rehearsal. Implements `IsolatedHost`.
+    """An `IsolatedHost` that runs etcd in a loopback-only network namespace during an upgrade rehearsal.
 
-    The child process creates the namespace before it executes etcd, and exits if that fails. Without root, this
-    requires a user namespace (user_namespaces(7)), which some distributions and containers do not allow. Metrics are
-    read over a Unix socket, which is reachable from outside the namespace.
+    The child process creates the namespace before it executes etcd, and exits if the namespace cannot be created. A
+    non-root user also needs a user namespace (user_namespaces(7)), which some distributions and containers do not
+    allow. Metrics are read over a Unix socket, which is reachable from outside the network namespace.
     """
 
     def __init__(self, clock: Clock) -> None:

@@ -20,7 +20,7 @@ _MAX_FILE_BYTES = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class ClientTls:
-    """The files for a connection to etcd. `cert` and `key` are both set or both None."""
+    """The TLS files used to connect to etcd. `cert` and `key` are either both set or both None."""
 
     cacert: Path | None = None
     cert: Path | None = None
@@ -30,10 +30,11 @@ class ClientTls:
 def read_client_tls(
     session: NodeSession, candidates: Sequence[NodeClientFiles], *, is_local: bool, now: datetime
 ) -> ClientTls:
-    """Return the CA bundle and the first usable client certificate.
+    """Read the CA bundle and the first usable client certificate from a node.
 
-    If every certificate has expired, the first one is returned so that the connection error reports the expiry. Only
-    the selected certificate's key is read. Raises NodeError if the node cannot be queried.
+    If all client certificates have expired, the first certificate is returned anyway, so that the resulting connection
+    error mentions the expiration. Only the private key of the selected certificate is read. Raises NodeError if the
+    node cannot be queried.
     """
 
     def read(path: str) -> InMemoryFile | None:

@@ -1,8 +1,9 @@
 """Builds the tar stream that transfers a data directory to a node (see `scripts.RECEIVE`).
 
-The archive ends with the SHA-256 digests of its files, which the node verifies before it installs the data. If the node
-has downloaded the snapshot itself, only the changed blocks of the database are sent. Block checksums only select those
-blocks. The digest of the entire database is still verified.
+The archive ends with the SHA-256 digests of its files, which the node verifies before it installs the data.
+
+If the node has downloaded the snapshot itself, the archive contains only the database blocks that differ from the
+snapshot. Block checksums are used only to find those blocks. The node still verifies the digest of the entire database.
 """
 
 from __future__ import annotations
@@ -75,8 +76,9 @@ def archive_feed(source: Path, delta: DatabaseDelta | None = None) -> StdinFeed:
 
 
 def _read_chunks(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
-    """Yield (first block number, contents) for each run of adjacent blocks, because the node starts a process per
-    chunk.
+    """Read the given blocks of a file, and yield them in chunks as (first block number, contents) pairs.
+
+    Adjacent blocks are combined into one chunk, because the receiving node starts a process for each chunk.
     """
 
     def chunk_key(indexed_block: tuple[int, int]) -> tuple[int, int]:

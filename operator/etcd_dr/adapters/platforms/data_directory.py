@@ -1,12 +1,14 @@
 """Inspects, exports, replaces and restores a member's data directory on any platform.
 
 - Transferred files are verified against their SHA-256 digests on the node before they are renamed into place.
-- A running member can modify its database during a read. Values read from individual pages are used only if nothing was
-  written in the meantime, as is the case while a member waits for quorum.
-- Deleted files that etcd still has open may be the last copy of the data, so they are read through /proc. The deleted
-  directories are recreated empty, because etcd would otherwise exit.
+- A running member can modify its database while the database is being read. Values read from individual pages are
+  therefore used only if the database did not change during the read. For example, it does not change while the member
+  waits for quorum.
+- Deleted files that etcd still has open may be the last copy of the data, so they are read through /proc. Empty
+  directories are created in place of the deleted directories, because etcd exits if they are missing.
 
-Except for `KEEP_ALIVE`, the scripts in this module are read-only. The scripts that move data are in `scripts`.
+Except for `KEEP_ALIVE`, the scripts in this module are read-only. The scripts that move data are in the `scripts`
+module.
 """
 
 from __future__ import annotations
@@ -181,14 +183,14 @@ _SPARE_BYTES = 16 << 20
 _PEEK_BLOCK_BYTES = 1024
 _MAX_PEEK_ATTEMPTS = 3
 _UNUSED_DATABASE = DatabasePeek(revision=1, consistent_index=None, term=None)
-"""The result for a database that contains neither keys nor the initial member list."""
+"""The metadata of an unused database, which contains neither keys nor the initial member list."""
 
 
 class DataDirectory:
     """A member's data directory, accessed through a node session.
 
-    `wal_dir` is set if the WAL is stored separately. `owner` (`user:group`) applies to installed data if there is no
-    previous directory to inherit the owner from.
+    `wal_dir` is set if the WAL is stored in a separate directory. Newly installed data gets the same owner as the
+    directory that it replaces. If there is no such directory, `owner` (`user:group`) is used.
     """
 
     def __init__(self, session: NodeSession, data_dir: str, wal_dir: str | None = None, *, owner: str = "") -> None:
@@ -209,10 +211,11 @@ class DataDirectory:
         reads_pages: bool = True,
         is_best_effort: bool = False,
     ) -> NodeReport:
-        """Return `report` with the state of the data directory added.
+        """Inspect the data directory, and return a copy of `report` that includes its state.
 
-        Database metadata is read if `reads_pages` is true or the data disk is not mounted. With `is_best_effort`, that
-        read gets half of the remaining time, and a timeout is not an error.
+        The database metadata is also read if `reads_pages` is true or the data disk is not mounted. If `is_best_effort`
+        is true, reading the metadata may use at most half of the session's remaining time, and the metadata is skipped
+        if the read times out.
 
         Raises NodeUnreachable or NodeDenied if the directory cannot be inspected.
         """
@@ -365,10 +368,11 @@ class DataDirectory:
             self._run(scripts.RECEIVE, *arguments, feed=archive_feed(source))
 
     def install_fetched(self, source: Path, fetching: Callable[[str], AbstractContextManager[object]]) -> int | None:
-        """Install `source` by sending only its differences from a snapshot that the node downloads.
+        """Install the data directory `source` on a node that downloads the snapshot itself.
 
-        `fetching` takes a directory on the node and returns a context manager. Entering it starts the download (see
-        `adapters.fetcher`), and leaving it waits for completion.
+        Only the differences between `source` and the snapshot are sent to the node. The `fetching` callback takes a
+        directory on the node and returns a context manager, which starts the download on entry (see `adapters.fetcher`)
+        and waits for the download to finish on exit.
 
         Returns the number of database bytes sent, or None if the data was already installed.
         """
@@ -392,7 +396,10 @@ class DataDirectory:
         return len(blocks) * BLOCK_BYTES
 
     def _prepare(self, script: str, source: Path) -> list[str]:
-        """Run a preparation script and return its output lines, which are empty if the data is already installed."""
+        """Run a script that prepares the node to receive a data directory, and return its output lines.
+
+        The list is empty if the data is already installed.
+        """
         if not (source / MEMBER_DATABASE_PATH).is_file() or not any((source / "member" / "wal").glob("*.wal")):
             raise FileUnreadable(
                 "the data directory is incomplete: the database or the WAL is missing", subject=str(source)
@@ -434,9 +441,9 @@ class DataDirectory:
 
 
 def _peek_database(path: str, session: NodeSession, *, size: int, is_in_use: bool) -> tuple[DatabasePeek | None, str]:
-    """Read the database's metadata, and return it with an error message that is empty on success.
+    """Read the database's metadata, and return a (metadata, error message) pair.
 
-    A failed read is retried, because etcd may be modifying the file.
+    The error message is empty on success. A failed read is retried, because etcd may be modifying the file.
     """
 
     def read_at(offset: int, count: int) -> bytes:

@@ -41,7 +41,11 @@ fi
 
 
 def detect_setup(session: NodeSession) -> NodeSetup | DistributionServer:
-    """Return the node's etcd setup, or the distribution that embeds etcd. Raises NodeError if etcd is not found."""
+    """Detect how etcd runs on a node.
+
+    Returns a `DistributionServer` if etcd is embedded in k3s, RKE2 or k0s, and a `NodeSetup` for other installations.
+    Raises NodeError if etcd is not found.
+    """
     probe = NodeProbe(session, is_for_doctor=False)
     unit_names = (*ETCD_UNITS, _API_SERVER_UNIT, *(distribution.unit for distribution in DISTRIBUTIONS))
     sections = probe.query(_SHOW_UNITS, PROPERTIES, *unit_names)
@@ -93,7 +97,7 @@ def _parse_manifests(sections: ScriptSections) -> dict[str, bytes]:
 
 
 def _api_server_files(manifest: bytes | None, unit: SystemdUnit | None, probe: NodeProbe) -> dict[str, str]:
-    """Return the host paths of the files that kube-apiserver uses with etcd, by flag."""
+    """Return the host paths of kube-apiserver's etcd TLS files and encryption config, keyed by flag name."""
     flags: Mapping[str, str] = {}
     if manifest is not None:
         flags = describe_pod(_API_SERVER_MANIFEST, manifest).settings
@@ -117,7 +121,10 @@ def _client_files(
     *,
     to_host_path: Callable[[str], str],
 ) -> Iterator[NodeClientFiles]:
-    """Yield the certificates that may authenticate a client, with dedicated client certificates first."""
+    """Yield the certificate files that might work for connecting to etcd as a client.
+
+    Dedicated client certificates are yielded first.
+    """
     etcd_ca = to_host_path(settings.get("trusted-ca-file", ""))
     ca = api_server.get("etcd-cafile") or environment.get("ETCDCTL_CACERT") or etcd_ca
     yield NodeClientFiles(ca, environment.get("ETCDCTL_CERT", ""), environment.get("ETCDCTL_KEY", ""))

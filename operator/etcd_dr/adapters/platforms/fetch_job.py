@@ -1,11 +1,15 @@
-"""Downloads a large snapshot to a member's PVC with a Job, so that little data has to pass through `exec`.
+"""Runs a Job that downloads a large snapshot directly to a member's PVC.
+
+This avoids sending most of the data through the Kubernetes `exec` API.
 
 - The Job runs `adapters.fetcher` from the etcd-dr image, with the same node, user and mounts as the utility pod.
-- The Job receives no store credentials or private keys. A Secret provides a presigned URL and the key for one file.
+- The Job receives no object store credentials or private keys. A Secret provides a presigned URL and a key that
+  decrypts only this snapshot.
 - The Job's name is derived from the pod name and recovery ID, so a resumed recovery reuses a running Job. An abandoned
   Job stops at its deadline, and Kubernetes deletes it along with its Secret.
-- Completion is read from the container status, because a service mesh sidecar would keep the Job from completing.
-- Failures are raised immediately, because the caller can fall back to `exec`.
+- The container status determines whether the download has finished, because a service mesh sidecar would keep the Job
+  from completing.
+- If the Job fails, an error is raised immediately, because the caller can send the data through `exec` instead.
 """
 
 from __future__ import annotations
@@ -42,9 +46,10 @@ _STARTING_REASONS = (None, "ContainerCreating", "PodInitializing")
 
 
 class FetchingPod(ShellNode):
-    """A pod node that implements `FetchingNode` by downloading snapshots with a Job.
+    """A `FetchingNode` that represents an etcd pod and uses a Job to download snapshots.
 
-    `pod_template` returns a new template with the same mounts and node as the member's utility pod.
+    The `pod_template` callback returns a new template for the Job's pod, which has the same mounts and runs on the same
+    Kubernetes node as the member's utility pod.
     """
 
     def __init__(
@@ -111,13 +116,19 @@ class FetchJob:
 
     @contextmanager
     def fetching(self, directory: str, download: Download) -> Iterator[None]:
-        """Start or reuse the Job on entry, and wait for it on exit. Raises NodeFault or KubernetesError on failure."""
+        """Start the download Job when the context is entered, and wait for the download when the context exits.
+
+        A Job that is already running is reused. Raises NodeFault or KubernetesError on failure.
+        """
         job = self._start(directory, download)
         yield
         self._wait(job)
 
     def delete(self) -> None:
-        """Delete the Job along with its pod and Secret, which the API would orphan by default. Ignore API errors."""
+        """Delete the Job along with its pod and Secret, ignoring API errors.
+
+        Cascading deletion is requested explicitly, because by default the API leaves a Job's dependent objects behind.
+        """
         with suppress(KubernetesError):  # the Job's deadline and TTL clean it up eventually
             self._pods.api.delete(f"{self._jobs_path}/{self.name}?propagationPolicy=Background")
 
@@ -184,9 +195,10 @@ class FetchJob:
 
 
 def check_job_pod(pod: Document | None, *, seconds: float) -> str | None:
-    """Check the download pod after waiting for `seconds`.
+    """Check the status of the pod that downloads the snapshot.
 
-    Returns an error message if it failed, an empty string if it succeeded, or None if it is still in progress.
+    Returns an error message if the download failed, an empty string if it succeeded, or None if it is still in
+    progress. `seconds` is how long the caller has been waiting for the pod.
     """
     if pod is None:
         problem = "the pod was deleted, or was rejected by a quota or policy (see `kubectl get events`)"

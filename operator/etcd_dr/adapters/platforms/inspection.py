@@ -128,8 +128,8 @@ class ScriptSections:
 class NodeProbe:
     """Runs a series of inspection scripts on one node.
 
-    A failed script normally raises NodeError. With `is_for_doctor`, the probe instead keeps the partial output, sets
-    `failure` and `failed_section`, and skips all further scripts.
+    If a script fails, the probe normally raises NodeError. If `is_for_doctor` is true, the probe instead keeps the
+    partial output, records the error in `failure` and `failed_section`, and skips all further scripts.
     """
 
     def __init__(
@@ -184,7 +184,7 @@ class NodeProbe:
         return dict(zip(sections.all("path"), sections.all("file"), strict=False))
 
     def output(self, script: str, *arguments: str) -> bytes:
-        """Return a script's output, which may be empty if the node stopped responding."""
+        """Run a script and return its output, which may be empty if the node stopped responding."""
         return (self.query(f"section output\n{script}", *arguments).text("output") or "").encode()
 
     def log(self, script: str, name: str) -> tuple[str, ...]:
@@ -213,7 +213,10 @@ class NodeProbe:
         *,
         client_files: Mapping[str, str] | None = None,
     ) -> NodeReport:
-        """Add the data directory state to `report`. A `doctor` probe also inspects the TLS files."""
+        """Return a copy of `report` that includes the state of the data directory.
+
+        If the probe is run by the `doctor` command, the TLS files are also inspected.
+        """
         if (etcd := report.etcd) is None:
             return report
         if self.is_for_doctor:

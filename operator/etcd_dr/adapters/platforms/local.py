@@ -58,7 +58,10 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
 def open_local(
     root: Path, *, cancellation: Cancellation, names: Sequence[str] = (), start: Starter = start_detached
 ) -> NodeGroup:
-    """Return the named nodes under `root`, or by default all directories with a `node.json`."""
+    """Return the local nodes whose directories are under `root`.
+
+    `names` selects the nodes. If it is empty, every subdirectory that contains a `node.json` file is treated as a node.
+    """
     nodes = []
     for name in names or sorted(path.parent.name for path in root.glob("*/node.json")):
         shell = LocalShell(name, location=f"local {root / name}", cancellation=cancellation)
@@ -286,7 +289,10 @@ class LocalProcessService(EtcdService):
             time.sleep(_POLL_INTERVAL_SECONDS)
 
     def _version(self, program: str, probe: NodeProbe) -> str | None:
-        """Return the program's version, cached until the executable changes because every inspection needs it."""
+        """Return the program's version, or None if it cannot be determined.
+
+        Every node inspection needs the version, so it is cached until the executable changes.
+        """
         fingerprint = _fingerprint(program)
         if fingerprint is None or fingerprint not in self._versions:
             version = parse_version_output(probe.output(PRINT_VERSION, program))

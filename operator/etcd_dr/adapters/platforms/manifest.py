@@ -1,7 +1,7 @@
 """Parses static pod manifests and creates modified copies that make etcd join a cluster.
 
-Container paths are translated to host paths through the pod's hostPath volumes. (kubeadm mounts /var/lib/etcd at the
-same path.) A manifest that cannot be interpreted with certainty raises ManifestUnreadable.
+Container paths are translated to host paths using the pod's hostPath volumes. With kubeadm, /var/lib/etcd has the same
+path on the host and in the container. ManifestUnreadable is raised if a manifest cannot be interpreted with certainty.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ class ManifestUnreadable(ValueError):
 class EtcdManifest:
     """The etcd configuration in a static pod manifest.
 
-    `signature` is the `NAME=VALUE` flag that identifies the etcd process. It uses container paths.
+    `signature` is the command-line flag, as `NAME=VALUE`, that identifies the etcd process. Its value is a path inside
+    the container, not on the host.
     """
 
     launch: LaunchConfig
@@ -48,7 +49,11 @@ class EtcdManifest:
 
 
 def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], bytes] = lambda _: b"") -> EtcdManifest:
-    """Parse an etcd pod manifest. `read_config` runs the `READ_CONFIG` script for a host path."""
+    """Parse an etcd pod manifest.
+
+    The `read_config` callback takes the host path of etcd's configuration file, and returns the output of the
+    `READ_CONFIG` script for that file.
+    """
     pod = _load(text)
     container = _etcd_container(pod)
     command = _command(container)

@@ -1,13 +1,13 @@
-"""Reads the on-disk state that a member will load at its next start.
+"""Reads the on-disk state that a member will load the next time it starts.
 
-The member may be running, and its files are neither modified nor locked. Three sources are read:
+The member may be running, so its files are neither modified nor locked. Three sources are read:
 
 1. The database's metadata buckets, page by page. bbolt never overwrites a page that the latest meta page references, so
-   a read is consistent if that meta page is still the latest afterward. If etcd commits continuously, two identical
-   reads are also accepted, because these buckets change only a few times a year.
+   the result is consistent if no new meta page was written during the read. If etcd commits continuously, the result is
+   also accepted when two reads return the same data, because these buckets change only a few times a year.
 2. The newest readable raft snapshot, which is the snapshot that etcd would load.
-3. The WAL after that snapshot. Only files that contain a v2 request marker are transferred, which usually avoids
-   reading hundreds of megabytes.
+3. The WAL entries after that snapshot. A WAL file is transferred only if it contains a byte pattern that indicates a v2
+   API request, which usually avoids reading hundreds of megabytes.
 """
 
 from __future__ import annotations
@@ -49,15 +49,18 @@ from etcd_dr.ports.control_plane import MemberFiles
 
 _MAX_SNAPSHOT_BYTES = 32 << 20
 _MAX_REQUEST_BYTES = 256 << 10
-"""The expected maximum size of a v2 request. If a request is larger, its entire WAL file is read."""
+"""The expected maximum size of a v2 API request.
+
+If a request is larger, the entire WAL file that contains it is read.
+"""
 _MAX_REQUESTS = 5
 _MAX_PEEK_ATTEMPTS = 12
 T = TypeVar("T")
 _BLOCK_BYTES = 1024
 _CHUNK_BLOCKS = (16, 240, 1024)
-"""The sizes of successive WAL reads, in 64 KiB blocks. The last size repeats.
+"""The sizes of successive reads from a WAL file, in 64 KiB blocks.
 
-Reads start small because the newest file may be mostly empty.
+The first read is small because the newest WAL file may be mostly empty. The last size is used for all remaining reads.
 """
 # Prints `snap NAME` for each raft snapshot and `wal NAME` for each WAL file. Arguments: SNAP_DIR WAL_DIR.
 _LIST = """\
@@ -93,9 +96,10 @@ dd if="$1" bs=65536 skip="$2" count="$3" 2>/dev/null
 
 
 def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log: bool = True) -> MemberRecords:
-    """Read a member's database metadata, raft snapshot and v2 requests.
+    """Read a member's database metadata, its raft snapshot and the v2 API requests in its WAL.
 
-    If `member_id` is None, it is read from the WAL. Read errors are recorded in the result, but Cancelled propagates.
+    If `member_id` is None, the ID is read from the WAL. Read errors are recorded in the result instead of being raised.
+    Raises Cancelled if the operation is cancelled.
     """
     errors: dict[str, str] = {}
     if member_id is None and files.logs:
@@ -146,7 +150,10 @@ def _newest_snapshot(files: MemberFiles) -> RaftSnapshot | None:
 
 
 def _find_v2_requests(files: MemberFiles, *, after_index: int) -> tuple[V2Request, ...]:
-    """Return a sample of the v2 requests in the WAL, with user writes before `QGET` health probes."""
+    """Return a sample of the v2 API requests in the WAL.
+
+    Writes by users are listed before the `QGET` requests that health probes send.
+    """
     requests: list[V2Request] = []
     marker_offsets = files.find_v2_markers(wal_files_after(files.logs, after_index))
     for name, last_marker_offset in reversed(list(marker_offsets.items())):
@@ -159,9 +166,11 @@ def _find_v2_requests(files: MemberFiles, *, after_index: int) -> tuple[V2Reques
 def _read_v2_requests(
     last_marker_offset: int | None, files: MemberFiles, name: str, *, after_index: int
 ) -> Iterator[V2Request]:
-    """Return the v2 requests in a WAL file, reading only slightly past the last marker if possible.
+    """Return the v2 API requests in a WAL file.
 
-    etcd 3.5 writes one v2 request at each start, which may be followed by 60 MB of other entries.
+    `last_marker_offset` is the approximate position of the last request, if known. When possible, reading stops shortly
+    after that position, because the single v2 request that etcd 3.5 writes at startup may be followed by 60 MB of other
+    entries.
     """
     if last_marker_offset is not None:
         raw = files.read(name, limit_bytes=last_marker_offset + _MAX_REQUEST_BYTES)
@@ -173,7 +182,10 @@ def _read_v2_requests(
 
 
 def peek_live_database(read_at: ReadAt) -> DatabasePeek:
-    """Read the metadata of a database that etcd may be modifying. Raises PeekFailed if no read is consistent."""
+    """Read the metadata of a database that etcd may be modifying.
+
+    Raises PeekFailed if repeated attempts do not produce a consistent result.
+    """
     previous: DatabasePeek | None = None
     problem = PeekFailed("etcd is modifying the database too quickly for a consistent read")
     for _ in range(_MAX_PEEK_ATTEMPTS):

@@ -1,7 +1,8 @@
-"""Implements the `Node` port for nodes that are accessed through a shell.
+"""Implements the `Node` interface for nodes that are accessed through a shell.
 
-Platform-specific behavior is delegated to an `EtcdService`. Operations that could lose data are shared by all
-platforms. Any state that is kept on a node between calls is stored under a path that contains the recovery ID.
+Platform-specific behavior is delegated to an `EtcdService`. Operations that could lose data have a single
+implementation that all platforms share. Any state that is kept on a node between calls is stored under a path that
+contains the recovery ID.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class EtcdService(ABC):
     def inspect(self, probe: NodeProbe) -> NodeReport:
         """Inspect the node and return a report.
 
-        Raises NodeError or ConfigError on failure, unless the probe is for the `doctor` command.
+        Raises NodeError or ConfigError on failure, except when the inspection is run by the `doctor` command.
         """
 
     @abstractmethod
@@ -55,7 +56,10 @@ class EtcdService(ABC):
 
     @abstractmethod
     def read_launch(self) -> tuple[LaunchConfig | None, str]:
-        """Return etcd's startup configuration and data owner (`user:group`), even if a recovery has stopped etcd."""
+        """Return etcd's startup configuration and the owner (`user:group`) of its data files.
+
+        This works even if a recovery has stopped etcd.
+        """
 
     @abstractmethod
     def fence_writers(self) -> tuple[str, ...]: ...
@@ -64,14 +68,20 @@ class EtcdService(ABC):
     def lift_fence(self) -> tuple[str, ...]: ...
 
     def start_writers(self) -> None:
-        """Restart the stopped clients of etcd. Platforms that also stop dependent components override this method."""
+        """Restart the etcd clients that the recovery stopped.
+
+        A platform must override this method if it also stops components that depend on those clients.
+        """
         self.lift_fence()
 
     @abstractmethod
     def writer_log(self, name: str) -> tuple[str, ...]: ...
 
     def restart_kubelet(self) -> bool:
-        """Restart the kubelet. Return False without starting it if it is missing or was stopped manually."""
+        """Restart the kubelet, and return whether it was restarted.
+
+        Nothing is done if the kubelet is not installed or was stopped manually.
+        """
         result = self.session.run_polling(scripts.RESTART_UNIT, KUBELET)
         if result.status == scripts.EXIT_STILL_RUNNING:
             raise self.session.fault(
@@ -107,11 +117,14 @@ class EtcdService(ABC):
         return DataDirectory.from_launch(launch, self.session, owner=owner)
 
     def inspect_data(self, report: NodeReport, launch: LaunchConfig, *, is_for_doctor: bool) -> NodeReport:
-        """Return `report` with the state of the data directory added.
+        """Inspect the data directory, and return a copy of `report` that includes its state.
 
-        For the `doctor` command, nothing is modified, and database pages are read only if etcd is stopped. Each page
-        needs a round trip, so these reads are limited to half of the remaining time to avoid losing the report on a
-        slow connection. `_with_database_metadata` handles running members.
+        If `is_for_doctor` is true, these restrictions apply:
+
+        - Nothing on the node is modified.
+        - Database pages are read only if etcd is stopped. `_with_database_metadata` handles running members.
+        - Reading pages may use at most half of the remaining time. Each page requires a round trip, so a slow
+          connection could make the entire inspection time out without this limit.
         """
         directory = DataDirectory.from_launch(launch, self.session)
         # If the state is unknown, assume that etcd is running and may modify the database during the read.
@@ -177,8 +190,10 @@ class ShellNode:
                 next_step=hint(
                     "Nothing has been changed yet. The recovery needs to rename this directory, but mount points "
                     "cannot be renamed.",
-                    f"With etcd stopped on this node, mount the disk at {PurePosixPath(inspected.blocking_mount_point).parent} "
-                    f"instead, and move the disk's files into {inspected.blocking_mount_point}. Then resume the recovery.",
+                    "With etcd stopped on this node, mount the disk at "
+                    f"{PurePosixPath(inspected.blocking_mount_point).parent} "
+                    f"instead, and move the disk's files into {inspected.blocking_mount_point}. Then resume the "
+                    "recovery.",
                     "Alternatively, download a snapshot with `etcd-dr snapshot fetch` and restore this member "
                     "manually.",
                 ),
@@ -293,7 +308,8 @@ def _config_file(service: EtcdService) -> str:
 def _with_database_metadata(report: NodeReport, launch: LaunchConfig, session: NodeSession) -> NodeReport:
     """Add database metadata to the report if etcd is running but may never have served requests.
 
-    Peers may be trying to reach such a member at an old address, and the member cannot be queried to find out.
+    The other members may be trying to reach this member at an outdated address. Because the member does not respond to
+    requests, its database has to be read to detect that problem.
     """
     if report.is_running is not True or has_served(report.log_tail):
         return report
@@ -334,7 +350,10 @@ class NodeGroup:
 def open_over_ssh(
     section: ControlPlaneSection, cancellation: Cancellation, *, create_service: Callable[..., EtcdService]
 ) -> NodeGroup:
-    """Return the nodes without connecting to them. The local machine is accessed without ssh."""
+    """Return the configured nodes without connecting to them.
+
+    Each node is accessed over ssh, unless it is the local machine.
+    """
     nodes = []
     for node in section.nodes:
         address = node.address or node.name

@@ -1,11 +1,11 @@
 """Runs a command in a container through the Kubernetes `exec` API.
 
-The API takes the command in the URL, and proxies limit the length of URLs (nginx to 8 KiB). The URL therefore contains
-only a short, fixed launcher. The launcher reads the real command from the first line of standard input, and the command
-reads the rest.
+The API expects the command in the URL, but proxies limit the length of URLs. For example, nginx allows 8 KiB. The URL
+therefore contains only a short, fixed launcher script, which reads the real command from the first line of standard
+input. The remaining input is passed to that command.
 
-This requires version 5 of the protocol, the first that can close standard input (Kubernetes 1.30, KEP-4006). Each
-message starts with its channel number.
+This module requires version 5 of the `exec` protocol, because earlier versions cannot close standard input (Kubernetes
+1.30, KEP-4006). In this protocol, each message starts with its channel number.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Controls etcd in a StatefulSet through the Kubernetes API, treating each pod as a node.
 
 Members are stopped and started with a scheduling gate (see `scheduling_gate`), and their files are accessed through
-utility pods. A pod is never deleted if that could destroy its data. Clients of etcd are not fenced, because this
-platform cannot identify them.
+utility pods. A pod is never deleted if that could destroy its data. etcd's clients are not stopped during a recovery,
+because they cannot be identified on this platform.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ from etcd_dr.ports.control_plane import Write
 _DEFAULT_UTILITY_IMAGE = "debian:12-slim"
 _MAX_LAST_LOG_CHARACTERS = 32_000
 _OMITTED_LOG_LINES = re.compile("rejected connection|recognized .*environment variable")
-"""Matches log lines that would crowd out the cause of a failure, or that could reveal Bitnami's etcd password."""
+"""Matches log lines that are omitted because they obscure real errors or may reveal Bitnami's password."""
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> StatefulSetControlPlane:
@@ -77,7 +77,10 @@ class StatefulSetControlPlane:
         self.api = pods
         self.gate = SchedulingGate(pods, cancellation)
         self.uses_port_forward: Callable[[], bool] = lambda: False
-        """Returns whether the members are reached through port-forwards, which a preflight then has to test."""
+        """A callable that returns whether the members are reached through port-forwards.
+
+        If they are, the preflight checks must also test port forwarding.
+        """
         self._section = section
         self._cancellation = cancellation
 
@@ -122,7 +125,7 @@ class StatefulSetControlPlane:
 
 
 class PodNode(FetchingPod):
-    """A node that consists of an etcd pod and its PVCs."""
+    """A `Node` implementation that represents an etcd pod and its PVCs."""
 
     def __init__(
         self,
@@ -179,10 +182,10 @@ class PodNode(FetchingPod):
         return super().revert_file(path, recovery_id=recovery_id, deadline=deadline)
 
     def _prepare_write(self, path: str, deadline: float) -> None:
-        """Request writable mounts if `path` is on a PVC.
+        """Prepare to write to `path` by requesting writable mounts if the path is on a PVC.
 
-        Secrets and ConfigMaps remain read-only. Raises NodeFault for any other path, because the file would disappear
-        with the utility pod.
+        If the path is in a mounted Secret or ConfigMap, the mounts remain read-only. Raises NodeFault if the path is
+        anywhere else, because the file would be lost when the utility pod is deleted.
         """
         statefulset = self.service(deadline).report.statefulset
         if statefulset is None or statefulset.pvc_for_path(path, self.name) is not None:
@@ -192,9 +195,10 @@ class PodNode(FetchingPod):
             raise NodeFault(f"cannot write {path} because it is not on a PVC", subject=self.name, next_step=next_step)
 
     def export_data(self, write: Write, *, deadline: float) -> None:
-        """Stream the data directory as a tar archive, or raise NodeFault if it is empty.
+        """Stream the data directory as a tar archive. Raises NodeFault if the directory is empty.
 
-        A mount point still exists after its data is lost, and an empty archive could be mistaken for a backup.
+        If the directory is a mount point, it still exists after its data is lost. Exporting it would produce an empty
+        archive that could be mistaken for a backup.
         """
         data = self.inspect(deadline=deadline).data
         # Directories that a recovery moved aside do not count, because they are not exported.
@@ -204,9 +208,9 @@ class PodNode(FetchingPod):
         super().export_data(write, deadline=deadline)
 
     def stop_if_failing(self, *, deadline: float) -> None:
-        """Replace the pod with a gated pod if etcd is not running.
+        """If etcd is not running, replace its pod with a pod that is blocked by a scheduling gate.
 
-        This stops a crash loop, in which any restart on an empty PVC could bootstrap an empty cluster.
+        This stops a crash loop. If the PVC is empty, each restart of etcd could bootstrap a new, empty cluster.
         """
         service = self.service(deadline)
         pod = service.report.pods.get(self.name)
@@ -220,7 +224,7 @@ class PodNode(FetchingPod):
 
 
 class PodService(EtcdService):
-    """Controls etcd in one pod, using API state that is cached for the session."""
+    """Controls etcd in one pod. Objects read from the Kubernetes API are cached until the session ends."""
 
     def __init__(self, session: NodeSession, shell: UtilityPodShell, gate: SchedulingGate) -> None:
         super().__init__(session)
@@ -243,9 +247,10 @@ class PodService(EtcdService):
 
     @property
     def has_no_volume(self) -> bool:
-        """Whether none of the pod's PVCs is bound.
+        """Whether the pod has no PVC that is bound to a volume.
 
-        Inspections must not start a utility pod in this state, because that would provision a new volume.
+        If this is true, do not start a utility pod to inspect the member, because Kubernetes would provision a new
+        volume.
         """
         return not any(claim and claim["spec"].get("volumeName") for claim in self._claims.values())
 
@@ -292,7 +297,10 @@ class PodService(EtcdService):
         return inspected
 
     def _has_exited(self) -> bool:
-        """Return whether etcd no longer runs. In a crash loop, it can exit while the utility pod starts."""
+        """Fetch the pod again, and return whether its etcd container has stopped running.
+
+        If etcd is in a crash loop, it can exit while the utility pod is starting.
+        """
         with as_node_errors(self._name):
             pod = self._pods.find("pods", self._name) or {}
         return "running" not in container_status(pod, self.report.status(self._name)["name"]).get("state", {})
@@ -350,9 +358,10 @@ class PodService(EtcdService):
         return settings, launch
 
     def _read_config(self, path: str, command: EtcdCommand) -> EtcdConfigFile | None:
-        """Return etcd's configuration file, or None if it cannot be read now.
+        """Return etcd's configuration file, or None if it is currently inaccessible.
 
-        The API comes first, because it also works for a member whose PVC is lost.
+        If the file comes from a ConfigMap or Secret, it is read through the Kubernetes API, which works even if the
+        member's PVC is lost. If that is not possible, the file is read in a utility pod.
         """
         statefulset = self.report.statefulset
         for kind, name, key in statefulset.keys_at(path, command.environment) if statefulset else ():
@@ -364,7 +373,7 @@ class PodService(EtcdService):
         return EtcdConfigFile.from_script_output(path, self.session.output(READ_CONFIG, path))
 
     def _is_optional_and_missing(self, config: EtcdConfigFile | None, command: EtcdCommand) -> bool:
-        """Return whether the file is missing, and Bitnami's script therefore starts etcd without it."""
+        """Return whether the configuration file is missing but Bitnami's script can start etcd without it."""
         statefulset = self.report.statefulset
         is_optional = statefulset is not None and statefulset.has_bitnami_script and bool(command.arguments)
         return is_optional and config is not None and config.fault is not None and config.fault.is_missing
@@ -433,7 +442,10 @@ class PodService(EtcdService):
         return directory
 
     def _create_missing_claims(self) -> None:
-        """Scale up a gated StatefulSet so that its missing PVCs are recreated. The new pods stay unscheduled."""
+        """Scale up the StatefulSet so that its missing PVCs are recreated.
+
+        This is done only if the pod template has the scheduling gate, which prevents the new pods from starting.
+        """
         with as_node_errors(self._name):
             statefulset = self.report.statefulset
             if statefulset is None or not statefulset.is_scheduling_blocked or all(self._claims.values()):
@@ -509,9 +521,10 @@ def _container_overrides(
 ) -> Document:
     """Return the fields of the etcd container to override when a recovery starts the pod.
 
-    The overrides bypass Bitnami's startup script. That script removes a learner that has no data yet, and deletes the
-    data of a member that it considers removed (libetcd.sh, etcd_initialize). etcd still reads the same environment
-    variables, and it receives the `flags` that the script would have passed.
+    The overrides bypass Bitnami's startup script, which is unsafe during a recovery. The script removes a learner from
+    the cluster if the learner has no data yet, and it deletes a member's data if the member appears to have been
+    removed (libetcd.sh, etcd_initialize). etcd still reads the same environment variables, and it receives the `flags`
+    that the script would have passed.
     """
     etcd = statefulset.container
     overrides: dict[str, Any] = {}

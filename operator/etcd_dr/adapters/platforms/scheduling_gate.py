@@ -1,17 +1,19 @@
 """Stops and starts individual pods of a StatefulSet with a scheduling gate.
 
-A StatefulSet recreates a deleted pod within a second, on an empty PVC if necessary. A scheduling gate is therefore
-added to the pod template first (see `domain.nodes.statefulset`). Deleting a pod then stops the member, because the new
-pod is not scheduled. Removing the gate from that pod starts the member.
+Deleting a pod is not enough to stop a member, because the StatefulSet controller recreates the pod within a second, on
+an empty PVC if necessary. This module first adds a scheduling gate to the pod template (see
+`domain.nodes.statefulset`), so that the replacement pod is not scheduled. Removing the gate from the replacement pod
+starts the member again.
 
-- The StatefulSet is never scaled down, which could delete PVCs. Pods are never force-deleted, because they may still
-  be running on their nodes.
-- With the OrderedReady policy, the controller creates a pod only after its predecessors are ready. This module creates
-  such pods in the same way (pkg/controller/statefulset, newStatefulSetPod), so probes and policy need no changes.
-- The flags for joining a cluster are in the template only while the joining pod is created. etcd ignores them after it
-  has data.
-- Releasing the gate restores the original template. Pods are labeled with that template's revision before the update
-  strategy is restored, so they do not restart.
+- The StatefulSet is never scaled down, because that could delete PVCs. Pods are never force-deleted, because they may
+  still be running on their nodes.
+- With the OrderedReady policy, the controller creates a pod only after the preceding pods are ready. This module
+  creates the missing pods itself, exactly as the controller would (pkg/controller/statefulset, newStatefulSetPod), so
+  the probes and the policy do not have to be changed.
+- The flags for joining a cluster are kept in the template only while the joining member's pod is being created. etcd
+  ignores these flags once it has data.
+- When the gate is released, the original template is restored. To prevent the pods from restarting, they are labeled
+  with that template's revision before the update strategy is restored.
 - All state is stored in annotations on the StatefulSet, so a recovery can be resumed from any machine.
 """
 
@@ -50,7 +52,7 @@ T = TypeVar("T")
 
 _REVISION_LABEL = "controller-revision-hash"
 LAST_LOG_ANNOTATION = "etcd-dr.io/last-log"
-"""The annotation on a gated pod that stores the log tail of the failed pod that it replaced."""
+"""The annotation that preserves the last log lines of a failed pod. It is set on the replacement pod."""
 _MAX_PATCH_ATTEMPTS = 20
 
 
@@ -69,10 +71,11 @@ class SchedulingGate:
     def hold(
         self, *, recovery_id: str = "", report: StatefulSetReport | None = None, scales_up: bool = False, until: float
     ) -> StatefulSet:
-        """Add the gate to the pod template, and return the StatefulSet after its controller has observed the change.
+        """Add the scheduling gate to the pod template, and return the updated StatefulSet.
 
-        The first call of a recovery records which members in `report` were supposed to be running. If `scales_up` is
-        true, a StatefulSet that was scaled to zero gets one replica per member.
+        The method waits until the StatefulSet controller has observed the change. The first time it is called during a
+        recovery, it also records which members in `report` were supposed to be running. If `scales_up` is true, a
+        StatefulSet that was scaled to zero is scaled up to one replica per member.
         """
 
         def build_patch(statefulset: StatefulSet) -> Document:
@@ -107,9 +110,10 @@ class SchedulingGate:
         return self._patch_statefulset(build_patch, until=until)
 
     def stop(self, name: str, *, until: float) -> None:
-        """Replace the pod with a gated pod, and wait until that pod and its PVCs exist.
+        """Stop a member by replacing its pod with a pod that is blocked by the scheduling gate.
 
-        The pod template must already have the gate. If the StatefulSet is scaled to zero, wait until the pod is gone.
+        The pod template must already have the gate. The method waits until the new pod and its PVCs exist. If the
+        StatefulSet is scaled to zero, it waits only until the old pod has been deleted.
         """
         self._replace_pod(name, is_acceptable=is_gated, until=until)
 
@@ -147,9 +151,10 @@ class SchedulingGate:
             raise
 
     def release(self, *, starts_waiting: bool, until: float) -> tuple[str, ...]:
-        """Restore the original pod template and update strategy, and return the names of the gated pods.
+        """Remove the scheduling gate by restoring the original pod template and update strategy.
 
-        If any pod is gated, nothing is changed unless `starts_waiting` is true.
+        Returns the names of the pods that the gate was blocking. If there are such pods and `starts_waiting` is false,
+        their names are returned without making any changes.
         """
         report = self.pods.report(with_volumes=False)
         if report.statefulset is None:
@@ -229,9 +234,9 @@ class SchedulingGate:
         return statefulset
 
     def _patch_statefulset(self, build_patch: Callable[[StatefulSet], Document], *, until: float) -> StatefulSet:
-        """Apply a merge patch and wait until the controller has observed it.
+        """Apply a merge patch to the StatefulSet, and wait until its controller has observed the change.
 
-        `build_patch` runs again after each conflict.
+        If the patch conflicts with another update, `build_patch` is called again and the new patch is applied.
         """
         with self._template_lock:
             for attempts_left in reversed(range(_MAX_PATCH_ATTEMPTS)):

@@ -31,8 +31,9 @@ EXIT_NOT_FOUND = 12
 EXIT_STILL_RUNNING = 13
 
 FILTER_LOG = """grep -v 'rejected connection' | tail -n "$2\""""
-"""Keeps the last $2 log lines without "rejected connection" messages, which hide other errors after certificates
-expire.
+"""A shell pipeline that removes "rejected connection" messages from a log and prints the last $2 lines.
+
+After certificates expire, these messages are so frequent that they hide other errors.
 """
 
 JOURNAL = r"""
@@ -41,7 +42,7 @@ journal() {
     sed 's/^\([^ ]*T[^ ]*\) [^ ]* [^ ]*: /\1 /'
 }
 """
-"""Defines the shell function `journal UNIT LINE_COUNT`.
+"""Defines the shell function `journal UNIT LINE_COUNT`, which prints the log of a systemd unit.
 
 Each line starts with a full timestamp, because the program's own timestamps may lack a year or time zone.
 """
@@ -58,11 +59,12 @@ seconds_left() { read -r now _ < /proc/uptime; left=$((end - ${now%.*})); }
 bounded() { if command -v timeout >/dev/null 2>&1; then timeout "${seconds:-10}" "$@"; else "$@"; fi; }
 wait_seconds() { end=0; seconds_left; end=$(($1 - left)); }
 """
-"""Shell options and helper functions that precede every script.
+"""Shell options and helper functions that are prepended to every script.
 
-Use `bounded` for commands that may hang, such as container runtime calls. A polling script starts with
-`wait_seconds N`, and calls `seconds_left` to store the remaining time in `left`. These functions read the clock
-instead of counting iterations, because the duration of an iteration depends on the node.
+Use `bounded` to apply a timeout to commands that may hang, such as container runtime calls. A polling script sets its
+timeout with `wait_seconds N`, and calls `seconds_left` to store the remaining time in the variable `left`. These two
+functions read the clock instead of counting loop iterations, because iterations take longer on some nodes than on
+others.
 """
 
 _DATA_PREAMBLE = """\
@@ -248,9 +250,15 @@ if [ -z "$is_labelled" ]; then restorecon -R -- "$d" >/dev/null 2>&1 || true; fi
 DIGESTS_FILE = "etcd-dr-digests"
 """The last file in a streamed archive. It lists the digests of the data files in sha256sum(1) format."""
 SIZES_FILE = "etcd-dr-sizes"
-"""The archive file with a `SIZE NAME` line for each file that was sent without its trailing zeros."""
+"""The name of the archive entry that lists the original sizes of files sent without trailing zeros.
+
+Each line has the form `SIZE NAME`.
+"""
 CHUNK_PREFIX = "etcd-dr-piece-"
-"""The name prefix of archive files that contain changed database blocks. The first block number follows it."""
+"""The name prefix of archive entries that contain changed database blocks.
+
+The prefix is followed by the number of the first block in the entry.
+"""
 
 # Unpacks an archive from standard input, verifies it and installs it. If $7 (database size) and $8 (block size) are
 # set, the archive contains changed blocks to apply to the downloaded snapshot instead of a complete database.

@@ -1,9 +1,11 @@
 """SELinux levels for utility pods that mount the volume of an etcd pod.
 
-A pod without a configured level gets a random one. If the pod's PVC is not `readOnly` in `volumes`, the container
-runtime relabels the entire volume with that level, even for a read-only mount, and all other pods lose access to the
-volume (Kubernetes: pkg/kubelet/kubelet_pods.go, makeMounts; KEP-1710). A pod with a read-only PVC relabels nothing, but
-it can read the volume only if it has the volume's level. Levels have no effect on nodes without SELinux.
+A pod without a configured SELinux level is assigned a random level. Unless the PVC is marked `readOnly` in the pod's
+`volumes`, the container runtime relabels the entire volume with the pod's level, even if the mount is read-only. All
+other pods lose access to the volume as a result (Kubernetes: pkg/kubelet/kubelet_pods.go, makeMounts; KEP-1710).
+
+If the PVC is marked `readOnly`, the volume is not relabeled, but the pod must have the same level as the volume to read
+it. Levels have no effect on nodes without SELinux.
 """
 
 from __future__ import annotations
@@ -41,7 +43,10 @@ class SelinuxLevels:
 
 
 def stable_level(name: str) -> str:
-    """Derive a deterministic SELinux level from `name`, with two categories as container runtimes use."""
+    """Derive a deterministic SELinux level from `name`.
+
+    The level has two categories, like the levels that container runtimes assign.
+    """
     number = int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])
     half = _CATEGORIES // 2
     return f"s0:c{number % half},c{half + number // half % half}"

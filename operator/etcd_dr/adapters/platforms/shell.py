@@ -2,13 +2,14 @@
 
 Scripts are fixed strings from this package. Variable input is passed as arguments and is never evaluated.
 
-Over ssh:
+When a script runs over ssh:
 
-- The user's configuration applies. ssh never prompts, and no additional hosts are trusted.
-- All calls share one connection (ControlMaster), whose socket is in a private directory. It expires shortly after the
-  command is killed.
-- Output before a script's start marker, such as a banner, is discarded.
-- Each script prints an end marker on standard error, because status 255 can come from either ssh or the remote command.
+- The user's ssh configuration applies. ssh never prompts for input, and no additional hosts are trusted.
+- All calls share one connection (ControlMaster), whose socket is in a private directory. If etcd-dr is killed, the
+  connection closes shortly afterward.
+- The script prints a start marker. Any earlier output, such as a login banner, is discarded.
+- The script prints an end marker on standard error. The marker shows whether exit status 255 came from the script or
+  from ssh itself.
 - The login shell must support single quotes, as Bourne shells and fish do.
 """
 
@@ -67,8 +68,8 @@ _HOST_KEY_REJECTED = re.compile(r"host key verification failed", re.IGNORECASE)
 class Shell(Protocol):
     """Runs shell scripts on one node.
 
-    `login` is a command prefix that runs one additional argument on the node. `can_copy_locally` means that local files
-    can be linked or copied into place instead of streamed.
+    `login` is the command line that logs in to the node. To run a command there, append it as a single argument.
+    `can_copy_locally` is true if local files can be linked or copied to the node instead of being streamed.
     """
 
     @property
@@ -88,8 +89,8 @@ class Shell(Protocol):
     ) -> ProgramResult:
         """Run a script as root, with a timeout of `deadline` seconds.
 
-        The returned status is 0 or a script-specific status from 10 to 39. Raises NodeUnreachable, NodeDenied,
-        NodeFault or Cancelled otherwise.
+        A result is returned if the script exits with status 0 or with a script-specific status from 10 to 39. For any
+        other outcome, the method raises NodeUnreachable, NodeDenied, NodeFault or Cancelled.
         """
         ...
 
@@ -98,7 +99,7 @@ class Shell(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NodeSession:
-    """A series of scripts on one node that share the deadline `until` on the monotonic clock."""
+    """Runs a series of scripts on one node. All scripts must finish by the monotonic clock time `until`."""
 
     shell: Shell
     until: float
@@ -106,7 +107,10 @@ class NodeSession:
 
     @classmethod
     def start(cls, shell: Shell, *, deadline: float, recovery_id: str | None = None) -> NodeSession:
-        """Start a session that lasts `deadline` seconds. Raises UsageError if the ID is not safe in file names."""
+        """Start a session that times out after `deadline` seconds.
+
+        Raises UsageError if `recovery_id` is not safe to use in a file name.
+        """
         if recovery_id is not None and not _RECOVERY_ID.fullmatch(recovery_id):
             raise UsageError("invalid recovery ID", subject=recovery_id[:80])
         return cls(shell, time.monotonic() + deadline, recovery_id or "")
@@ -269,7 +273,10 @@ class SshShell:
         return shlex.join([*words, f"{settings.user}@{self._address}" if settings.user else self._address])
 
     def forward_command(self, destination: str, *, options: Sequence[str] = ()) -> list[str]:
-        """Return the command that connects its standard streams to `host:port` as the node sees it."""
+        """Return an ssh command that forwards its standard input and output to `destination`.
+
+        `destination` is a `host:port` address, which is resolved and contacted from the node.
+        """
         program, *arguments = self._ssh_command()
         return [program, *(f"-o{option}" for option in options), *arguments, "-W", destination, "--", self._address]
 

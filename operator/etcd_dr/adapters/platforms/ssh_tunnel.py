@@ -30,7 +30,10 @@ def try_direct_connection(endpoint: Endpoint) -> OSError | None:
 
 
 def allows_forwarding(shell: SshShell, endpoint: Endpoint, cancellation: Cancellation) -> bool:
-    """Return whether the node's sshd forwards connections to the endpoint, even if etcd is down."""
+    """Return whether the node's sshd allows forwarding connections to the endpoint.
+
+    The check works even if etcd is down.
+    """
     # ssh reports why forwarding failed only on an unshared connection and at this log level.
     command = shell.forward_command(endpoint.address, options=("ControlPath=none", "LogLevel=INFO"))
     try:

@@ -1,15 +1,19 @@
-"""Controls etcd as a static pod, as deployed by kubeadm.
+"""Controls etcd when it runs as a static pod, as deployed by kubeadm.
 
-- To stop a pod, its manifest is moved to `etcd-dr-<recovery id>`, a sibling of the manifests directory on the same file
-  system. To start the pod, the manifest is moved back.
-- To join a cluster, the manifest is replaced by a modified copy. The original is saved as `etcd.yaml.original`.
-- Fencing stops kube-apiserver and any other configured writers. It also stops kube-scheduler and
-  kube-controller-manager, which would otherwise keep stale caches after a restore. Fenced pods are checked again
-  whenever etcd is stopped. Certificates, kubeconfigs and other manifests are not modified.
-- A process counts as stopped when neither /proc nor crictl (if installed) lists it. Containers are stopped directly if
-  necessary, because the kubelet stops none until it has reached an API server, for example after a power failure.
-- If the kubelet does not start a restored pod, the kubelet is restarted to reset its backoff.
-- A pod counts as previously running if its manifest was in place, because the kubelet would have kept restarting it.
+- To stop a pod, its manifest is moved to the directory `etcd-dr-<recovery id>`, which is next to the manifests
+  directory on the same file system. To start the pod, the manifest is moved back.
+- To make etcd join a cluster, its manifest is replaced by a modified copy. The original is saved as
+  `etcd.yaml.original`.
+- To prevent writes during a recovery (fencing), kube-apiserver and any other configured etcd clients are stopped.
+  kube-scheduler and kube-controller-manager are stopped too, because their caches would be stale after a restore.
+  Whenever etcd is stopped, these pods are checked again to confirm that they are not running. Certificates, kubeconfigs
+  and other manifests are not modified.
+- A process is considered stopped when neither /proc nor crictl (if installed) lists it. Containers are stopped directly
+  if necessary, because a newly started kubelet, for example after a power failure, does not stop containers until it
+  has reached an API server.
+- If the kubelet does not start a pod after its manifest is moved back, the kubelet is restarted to reset its backoff.
+- A pod is considered to have been running before the recovery if its manifest was in the manifests directory, because
+  the kubelet would have kept restarting it.
 """
 
 from __future__ import annotations
@@ -289,9 +293,10 @@ class StaticPodService(EtcdService):
         self.session.output(static_pod_scripts.INSTALL_JOIN_MANIFEST, *self._script_arguments(self._file), join_file)
 
     def _move_away(self, *files: str, also_find: Sequence[str] = ()) -> tuple[list[str], dict[str, _PodManifestFile]]:
-        """Move manifests to the recovery directory.
+        """Move static pod manifests to the recovery directory, so that the kubelet stops their pods.
 
-        Return the names of those originally in place, and all manifests found.
+        Returns a list of the `files` that were in the manifests directory before the recovery, and a dictionary of all
+        manifests that were found, keyed by file name. Manifests in `also_find` are looked up but not moved.
         """
         directories = (self._manifests_dir, self._parent_dir, self.recovery_dir)
         probe = NodeProbe(self.session, is_for_doctor=False)
@@ -343,10 +348,13 @@ class StaticPodService(EtcdService):
             ) from error
 
     def _wait_or_restart_kubelet(self, program: str, signature: str) -> bool:
-        """Wait briefly for the program and return True if it starts. Otherwise, restart the kubelet and return False.
+        """Wait briefly for a program to start, and restart the kubelet if the program does not start.
 
-        The kubelet ignores changed manifests until it has reached an API server. It also backs off for up to five
-        minutes after repeated crashes, even if the manifest was removed in the meantime (kuberuntime, doBackOff).
+        Returns True if the program started without a kubelet restart.
+
+        A restart can be needed for two reasons. The kubelet ignores changed manifests until it has reached an API
+        server. It also waits up to five minutes before starting a container that has crashed repeatedly, even if the
+        manifest was removed in the meantime (kuberuntime, doBackOff).
         """
         short_session = replace(self.session, until=min(self.session.until, time.monotonic() + _KUBELET_START_SECONDS))
         if short_session.run_polling(scripts.WAIT_FOR_PROCESS, program, signature).status != scripts.EXIT_NOT_FOUND:
@@ -370,7 +378,10 @@ class StaticPodService(EtcdService):
     def _stop_containers(
         self, *containers: tuple[str, str, str], kubelet_wait_seconds: int, grace_seconds: int
     ) -> None:
-        """Stop containers, given as (name, program, identifying flag), and wait until they have exited."""
+        """Stop the given containers and wait until they have exited.
+
+        Each container is a tuple of its name, its program and a command-line flag that identifies its process.
+        """
         arguments = [word for container in containers for word in container]
         result = self.session.run_polling(
             static_pod_scripts.STOP_CONTAINERS_AND_WAIT, str(kubelet_wait_seconds), str(grace_seconds), *arguments
@@ -402,7 +413,10 @@ class StaticPodService(EtcdService):
 
 
 def _read_process_uids(probe: NodeProbe, *programs: tuple[str, str] | None) -> tuple[str, ...]:
-    """Return each program's user ID, "-" if it is not running, or an empty string if its state is unknown."""
+    """Return the ID of the user that each program runs as.
+
+    An entry is "-" if the program is not running, and an empty string if its state is unknown.
+    """
     arguments = [word for program in programs for word in program or ("", "")]
     reported = probe.output(scripts.FIND_PROCESSES, *arguments).decode().split()
     uids = reported if len(reported) == len(programs) else ("",) * len(programs)

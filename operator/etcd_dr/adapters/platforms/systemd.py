@@ -1,14 +1,15 @@
-"""Inspects and controls etcd as a systemd unit.
+"""Inspects and controls etcd when it runs as a systemd unit.
 
-- A drop-in with a failing assertion keeps a unit stopped, even across reboots, and shows the reason to anyone who tries
-  to start it. Masking does not work for unit files under /etc, which also override masks under /run (systemctl(1),
-  mask).
-- To join a cluster, another drop-in adds flags to the command. Settings that came from the environment are overridden
-  in an environment file, because etcd rejects a flag and a variable for the same setting. `restore_launch` removes this
-  drop-in.
-- Each unit's previous state is recorded under `state_dir`, by recovery ID. A failed unit counts as running, and a
-  manually stopped unit stays stopped.
-- Starting a unit does not wait for readiness, because etcd reports readiness only after it has quorum.
+- To keep a unit stopped, even across reboots, this module adds a drop-in file with an assertion that fails. Anyone who
+  tries to start the unit sees the reason. Masking is not used, because a unit file under /etc cannot be masked there
+  and takes precedence over a mask under /run (systemctl(1), mask).
+- To make etcd join a cluster, a second drop-in adds flags to its command line. Settings that came from environment
+  variables are overridden in an environment file instead, because etcd rejects a setting that is given as both a flag
+  and a variable. `restore_launch` removes the second drop-in.
+- The state of each unit before the recovery is recorded under `state_dir`, keyed by recovery ID. A failed unit is
+  recorded as running. A unit that was stopped manually stays stopped.
+- After starting a unit, this module does not wait for it to become ready, because etcd reports readiness only after it
+  has quorum.
 
 The parsers rely on the following behavior (systemd.service(5), systemd.exec(5)):
 
@@ -172,8 +173,10 @@ class SystemdUnit:
         return replace(server, environment_files=self.environment_files) if server is not None else None
 
     def settings(self, environment_files: Iterable[str], *, script: bytes = b"") -> tuple[str, EtcdSettings]:
-        """Return the unit's program and etcd settings, given the contents of its environment files and any wrapper
-        script.
+        """Return the program that the unit runs and the etcd settings that the unit defines.
+
+        `environment_files` contains the text of the unit's environment files. If the program is a wrapper script, pass
+        its contents as `script`.
         """
         environment = self.environment(environment_files)
         command = self.command(environment)
@@ -217,7 +220,11 @@ def read_settings(
     read_config: Callable[[str], bytes],
     read_script: Callable[[str], bytes] = lambda _: b"",
 ) -> tuple[str, EtcdSettings, dict[str, str]]:
-    """Return the unit's program, its etcd settings, and the contents of the files that define them by path."""
+    """Read the etcd settings of a systemd unit.
+
+    Returns the program that the unit runs, the settings, and a dictionary that maps the path of each settings file to
+    its contents.
+    """
     files = read_files(unit.environment_files)
     if server := unit.server(files.values()):
         server_configs = read_files([server.distribution.config_file, f"{server.distribution.config_file}.d/*.yaml"])

@@ -1,6 +1,7 @@
-"""Determines whether a node is the machine that runs this command, and provides its shell.
+"""Determines whether a node is the local machine, and provides a local or ssh shell accordingly.
 
-Running a step on the wrong machine would move the wrong data. If there is any doubt, a node is reached over ssh.
+If there is any doubt, the node is accessed over ssh, because running a recovery step on the wrong machine would move
+the wrong data.
 """
 
 from __future__ import annotations
@@ -42,7 +43,9 @@ def open_shell(node: NodeSection, settings: SshSection, cancellation: Cancellati
 def leads_to_this_host(address: str, settings: SshSection) -> bool:
     """Return whether `ssh ADDRESS` would log in to this machine.
 
-    Another port or a proxy may lead anywhere. A container can share its host's addresses without sharing its files.
+    Returns False if ssh uses a non-default port or a proxy, because the connection could be forwarded to another
+    machine. Also returns False inside a container, because a container can share its host's IP addresses without
+    sharing the host's files.
     """
     if settings.program != "ssh" or is_container():
         return False
@@ -55,14 +58,15 @@ def leads_to_this_host(address: str, settings: SshSection) -> bool:
 def is_container() -> bool:
     """Return whether this process runs in an application container.
 
-    A container with its own systemd or kubelet, such as a kind node, counts as a machine.
+    Returns False in a container that runs its own systemd or kubelet, such as a kind node, because that container acts
+    as a full machine.
     """
     has_marker = "KUBERNETES_SERVICE_HOST" in os.environ or any(Path(path).exists() for path in _CONTAINER_MARKERS)
     return has_marker and not any(Path(path).is_dir() for path in _MACHINE_MARKERS)
 
 
 def is_own_address(host: str) -> bool:
-    """Return whether an IP address or host name belongs to this machine. No packet is sent to it."""
+    """Return whether an IP address or hostname belongs to this machine, without contacting the address."""
     if not _is_ip_address(host) and host.partition(".")[0] not in ("localhost", socket.gethostname().partition(".")[0]):
         return False  # resolving the name of every node could block on a DNS server that is down
     try:

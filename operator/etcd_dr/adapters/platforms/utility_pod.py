@@ -1,12 +1,12 @@
-"""Runs scripts in a temporary utility pod that mounts a member's PVCs at the same paths as etcd.
+"""Runs scripts in a temporary utility pod that mounts a member's PVCs at the same paths as the etcd pod.
 
 A separate pod is needed because the etcd image has no shell and a stopped member has no container. The pod is created
-for the first script and deleted by `close`. It runs as etcd's user and supports the `restricted` Pod Security Standard.
-It has none of the StatefulSet's labels, so neither Services nor the StatefulSet select it.
+when the first script runs, and is deleted by `close`. It runs as the same user as etcd and supports the `restricted`
+Pod Security Standard. It has none of the StatefulSet's labels, so neither Services nor the StatefulSet select it.
 
-The pod must never lock a running etcd out of its volume. PVCs are read-only until a recovery needs to write, so the
-kubelet changes neither SELinux labels nor ownership. To write while etcd is running, the pod uses the volume's SELinux
-level (see `selinux`).
+The pod must never cause a running member to lose access to its volume. PVCs are mounted read-only until a recovery
+needs to write, so that the kubelet does not change SELinux labels or file ownership. If the pod has to write while etcd
+is running, it uses the volume's existing SELinux level (see `selinux`).
 """
 
 from __future__ import annotations
@@ -123,9 +123,10 @@ def describe_pod_state(pod: Document, container: str) -> str:
 def build_utility_pod(
     statefulset: StatefulSet, report: StatefulSetReport, member: str, *, image: str, writes: bool, level: str = ""
 ) -> dict[str, Any]:
-    """Build the pod's metadata and spec.
+    """Build the metadata and spec of a utility pod.
 
-    The caller must set the command. `level` overrides the member's SELinux level.
+    The caller must set the container's command. If `level` is given, the pod uses that SELinux level instead of the
+    level of the member's pod.
     """
     # Prefer the live pod, which includes changes by admission controllers, such as the user ID on OpenShift.
     member_pod = report.pods.get(member) or statefulset.template
@@ -209,7 +210,10 @@ def _remove_volumes(pod: dict[str, Any], statefulset: StatefulSet) -> None:
 
 
 def _configured_level(statefulset: StatefulSet, report: StatefulSetReport, member: str) -> str:
-    """Return the SELinux level in the member's pod or template, or "" if the container runtime chooses it."""
+    """Return the SELinux level that is configured in the member's pod or in the pod template.
+
+    Returns an empty string if no level is configured, in which case the container runtime chooses the level.
+    """
     pod = report.pods.get(member) or statefulset.template
     for owner in (statefulset.container_in(pod), pod["spec"]):
         if level := ((owner.get("securityContext") or {}).get("seLinuxOptions") or {}).get("level"):
@@ -236,8 +240,9 @@ def _affinity_for_node(node: str) -> Document:
 def _affinity(statefulset: StatefulSet, *, node: str | None) -> Document:
     """Return the affinity rules for a utility pod.
 
-    If the member is scheduled, the pod must use the same node, because a ReadWriteOnce volume attaches to one node.
-    Otherwise, utility pods are spread like members, because a new volume is provisioned on the node that first uses it.
+    If the member's pod is scheduled, the utility pod must run on the same node, because a ReadWriteOnce volume attaches
+    to only one node. If the member's pod is not scheduled, utility pods are spread across nodes in the same way as etcd
+    pods, because a new volume is provisioned on the node that first uses it.
     """
     if node:
         return _affinity_for_node(node)
@@ -268,7 +273,10 @@ def _affinity(statefulset: StatefulSet, *, node: str | None) -> Document:
 
 
 def delete_utility_pods(pods: StatefulSetApi, *, member: str = "") -> int:
-    """Delete utility pods, including those left by killed commands, and return how many still existed."""
+    """Delete the StatefulSet's utility pods, and return the number of pods found.
+
+    This includes pods that were left behind when an earlier etcd-dr process was killed.
+    """
     selector = f"{STATEFULSET_LABEL}={pods.name}"
     if member:
         selector += f",{MEMBER_LABEL}={member}"
@@ -281,9 +289,10 @@ def delete_utility_pods(pods: StatefulSetApi, *, member: str = "") -> int:
 
 
 class UtilityPodShell:
-    """A thread-safe `Shell` that runs scripts in a utility pod for the etcd pod named `node`.
+    """A thread-safe `Shell` that runs scripts in a utility pod with access to an etcd pod's volumes.
 
-    Set `needs_write_access` before running a script that modifies a volume. It stays set until `close`.
+    `node` is the name of the etcd pod. Set `needs_write_access` before running a script that modifies a volume. The
+    attribute remains set until `close` is called.
     """
 
     can_copy_locally = False
@@ -324,7 +333,10 @@ class UtilityPodShell:
         return self._run_script(stream, script, arguments, until=until, feed=feed, write=write)
 
     def check_transport(self, *, deadline: float, mounts_volumes: bool, with_port_forward: bool) -> None:
-        """Raise NodeError unless a utility pod starts, has the required programs, and receives streamed data intact."""
+        """Check that a utility pod can start, has the required programs, and receives streamed data intact.
+
+        Raises NodeError if any check fails.
+        """
         if mounts_volumes:
             self._test_transport(deadline, with_port_forward=with_port_forward)
             return
@@ -478,9 +490,10 @@ class UtilityPodShell:
         preferred_level: str = "",
         until: float,
     ) -> None:
-        """Create the pod and wait until it runs.
+        """Create the utility pod and wait until it is running.
 
-        Without `level`, `preferred_level` applies if admission control allows it.
+        The pod uses the SELinux level `level`, or `preferred_level` if `level` is empty. If admission control rejects
+        `preferred_level`, the pod is created without that level.
         """
         self._delete_and_wait(until)
         pod = build_utility_pod(
@@ -506,9 +519,10 @@ class UtilityPodShell:
         self._await_running(until)
 
     def _delete_and_wait(self, until: float) -> None:
-        """Delete the pod and wait until it is gone.
+        """Delete the utility pod and wait until it no longer exists.
 
-        Some storage drivers cannot mount a volume read-only and writable at the same time.
+        Waiting is necessary because some storage drivers cannot mount a volume as writable in a new pod while the old
+        pod still has it mounted read-only.
         """
         previous = self._pod_name
         self._delete()

@@ -23,7 +23,10 @@ from etcd_dr.errors import StoreError
 MAX_KEY_BYTES = 1024
 MAX_SEGMENT_BYTES = 200
 _PLAIN_KEY = re.compile(r"\w[\w.-]*(?:/\w[\w.-]*)*", re.ASCII)
-"""Fast path for the keys that etcd-dr generates. A listing can contain tens of thousands of them."""
+"""Matches the simple object keys that etcd-dr generates, so that they can be validated quickly.
+
+Speed matters because a listing can contain tens of thousands of keys.
+"""
 
 
 def is_valid_segment(text: str) -> bool:

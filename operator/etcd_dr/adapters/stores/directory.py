@@ -1,13 +1,14 @@
 """The object store adapter for a local or NFS directory.
 
-An upload is staged at `.uploads/<key>~<start time>-<random>`. The name contains everything that is needed to clean up
-after a crashed process. On commit, the file is synced and then linked or renamed into place. These operations are
-reliable on NFS, unlike lock files, flock and O_APPEND.
+An upload is first written to `.uploads/<key>~<start time>-<random>`. This file name contains all the information needed
+to clean up after a crashed process. When the upload is committed, the file is synced and then linked or renamed to its
+final path. Linking and renaming are reliable on NFS, unlike lock files, flock and O_APPEND.
 
-Listings skip symbolic links, special files, `lost+found` and names that are not valid keys. An unreadable directory
-raises an error, so that a partial listing is never mistaken for a complete one.
+Listings skip symbolic links, special files, `lost+found` and names that are not valid keys. If a directory is
+unreadable, an error is raised, so that a partial listing is never mistaken for a complete one.
 
-Other users may be able to create files in the store, so paths in suggested commands must be shell-quoted.
+Paths must be shell-quoted in the commands that error messages suggest, because other users may be able to create files
+with arbitrary names in the store.
 """
 
 from __future__ import annotations
@@ -113,7 +114,7 @@ _ERRNO_MAPPINGS = (
         hint("Check the kernel log for device errors:", ShellCommand("dmesg | tail")),
     ),
 )
-"""Error translations by errno. The last entry is the fallback."""
+"""Maps errno values to store errors. The last entry is used if no other entry matches."""
 
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _MAX_CREATE_ATTEMPTS = 1000  # an attempt takes microseconds; four concurrent writers needed up to 16
@@ -148,7 +149,11 @@ class FileTree:
             raise self.to_store_error(error, key) from error
 
     def to_store_error(self, error: OSError, key: str) -> StoreError:
-        """Convert an OSError to a StoreError. The caller must first handle an ENOENT that means a missing object."""
+        """Convert an OSError to a StoreError.
+
+        If ENOENT could mean that the object does not exist, the caller must handle that case before calling this
+        method.
+        """
         number = error.errno or 0
         mapping = next((mapping for mapping in _ERRNO_MAPPINGS if number in mapping.errnos), _ERRNO_MAPPINGS[-1])
         return mapping.error_type(
@@ -160,7 +165,10 @@ class FileTree:
 
     @contextmanager
     def open_directory(self, folders: Sequence[str], *, create: bool = False) -> Iterator[int]:
-        """Yield a directory's file descriptor. Raises StoreMisconfigured if the root does not exist."""
+        """Open a directory in the store and yield its file descriptor.
+
+        Raises StoreMisconfigured if the store's root directory does not exist.
+        """
         folder = self._open_root()
         try:
             for segment in folders:
@@ -172,8 +180,9 @@ class FileTree:
             os.close(folder)
 
     def create_with_parents(self, path: Sequence[str], action: Callable[[int, str], T]) -> T:
-        """Create the parents of `path` and call `action(parent_descriptor, name)`, retrying if another process removes
-        them.
+        """Create the parent directories of `path`, then return the result of `action(parent_descriptor, name)`.
+
+        If another process removes a parent directory in the meantime, both steps are retried.
         """
         for _ in range(_MAX_CREATE_ATTEMPTS):
             with contextlib.suppress(FileNotFoundError), self.open_directory(path[:-1], create=True) as folder:
@@ -250,9 +259,10 @@ class FileTree:
 
 
 def _list_entries(folder: int, omit: OnOmitted = lambda _: None) -> list[tuple[str, os.stat_result | None]]:
-    """Return a (name, stat result) pair for each directory entry, sorted in key order.
+    """Return a (name, stat result) pair for each directory entry, in the same order as object keys.
 
-    For a subdirectory, the stat result is None and the name has a trailing slash, so that `a-b` sorts before `a/b`.
+    For a subdirectory, the stat result is None and the name has a trailing slash. The slash ensures that `a-b` sorts
+    before `a/b`.
     """
     listing: list[tuple[str, os.stat_result | None]] = []
     with os.scandir(folder) as entries:
@@ -553,7 +563,10 @@ class DirectoryUpload:
             os.close(descriptor)  # NFS may not report a full disk until the file is closed
 
     def _publish_if_absent(self, folder: int, name: str) -> None:
-        """Move the file into place without overwriting. With link(2), only one concurrent writer can succeed."""
+        """Move the uploaded file to its final path, unless a file already exists there.
+
+        If the file system supports hard links, link(2) guarantees that only one of several concurrent writers succeeds.
+        """
         if not self._has_links:
             if name in os.listdir(folder):
                 raise self._already_exists_error()

@@ -1,9 +1,10 @@
 """The gRPC connection to a Talos node, and the translation of Talos, gRPC and TLS errors.
 
-A call's timeout includes the time to connect, and it is also sent to the node.
+The timeout of a call includes the time needed to connect. The timeout is also sent to the node.
 
-grpclib is asynchronous, but callers block. Each connection runs its own event loop thread, so an unresponsive node does
-not delay other nodes. Closing a connection stops its thread and fails all pending calls.
+This module provides a blocking interface to grpclib, which is asynchronous. Each connection runs an event loop in its
+own thread, so an unresponsive node does not delay calls to other nodes. Closing a connection stops its thread and
+causes all pending calls to fail.
 """
 
 from __future__ import annotations
@@ -60,7 +61,10 @@ CLOCK_SKEW_HINT = hint(
     ShellCommand("date -u"),
     ShellCommand("curl -skI https://NODE:10250 | grep -i ^date"),
 )
-"""A hint for checking clock skew. It uses the kubelet's Date header, because talosctl would fail the same way."""
+"""A hint that explains how to compare the local clock with a node's clock.
+
+The suggested command reads the kubelet's HTTP Date header, because talosctl would run into the same error as etcd-dr.
+"""
 
 _TLS_MESSAGES = {
     "name": (
@@ -186,7 +190,7 @@ def _translate_tls_error(error: ssl.SSLError, call: str, address: str) -> TlsRef
 
 
 class RawChunk:
-    """A marker response type that makes the codec decode `common.Data` messages to plain bytes."""
+    """A placeholder response type that tells the codec to decode `common.Data` messages as plain bytes."""
 
 
 class ForwardedError(Exception):
@@ -201,8 +205,8 @@ class RawChunkCodec(ProtoCodec):
 def decode_chunk(data: bytes) -> bytes:
     """Return the payload of a serialized `common.Data` message. Raises ForwardedError or DecodeError.
 
-    Plain payloads bypass protobuf, because Talos sends 1 KiB messages (pkg/chunker) and the cost per message limits
-    throughput.
+    If the message contains only a payload, it is decoded without the protobuf library. Talos sends data in 1 KiB
+    messages (pkg/chunker), so the time spent on each message limits the download speed.
     """
     size = len(data)
     if size > 2 and data[0] == _BYTES_TAG:
@@ -316,9 +320,9 @@ class NodeConnection:
 
 
 async def _first_reachable(addresses: Sequence[NodeAddress]) -> NodeAddress:
-    """Return the address that accepts a TCP connection first.
+    """Try to connect to all addresses, and return the first one that accepts a TCP connection.
 
-    If all attempts fail, return the first address, so that the actual call reports the error.
+    If no address is reachable, return `addresses[0]`, so that the following API call reports the connection error.
     """
 
     async def dial(address: NodeAddress) -> NodeAddress:

@@ -1,4 +1,4 @@
-"""Collection of Talos machine configurations, which are stored as companion files of a snapshot."""
+"""Collect Talos machine configurations, so that they can be stored together with an etcd snapshot."""
 
 from __future__ import annotations
 
@@ -64,8 +64,9 @@ def _companion_host(address: str) -> str:
 
 
 def _read_machine_config(fleet: TalosFleet, address: str) -> bytes:
-    """Return a node's machine configuration as submitted, or reserialized if the original is unavailable (Talos
-    1.1).
+    """Return a node's machine configuration exactly as it was submitted to Talos.
+
+    If the original text is unavailable, as in Talos 1.1, the parsed configuration is serialized to YAML instead.
     """
     with closing(fleet.open(address)) as node:
         for resource_id in _CONFIG_IDS:

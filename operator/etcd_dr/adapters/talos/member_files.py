@@ -21,12 +21,13 @@ _MAX_MARKER_LENGTH = max(map(len, V2_MARKERS))
 
 
 class TalosMemberFiles:
-    """Reads a member's data directory through the Talos API, which requires the os:admin role.
+    """Reads an etcd member's data directory through the Talos API, which requires the os:admin role.
 
-    The API cannot seek, so the database, which may be several gigabytes, must be read from a snapshot instead. WAL
-    files are searched while they are streamed, because the operator has little memory and checks all nodes at once.
+    This class does not read the database file, because the file may be several gigabytes and the API cannot seek within
+    it. Callers must use an etcd snapshot instead. WAL files are searched as they are downloaded, because the operator
+    has little memory and checks all nodes at once.
 
-    `remaining_seconds` returns the time left for all operations combined.
+    `remaining_seconds` returns the time left until a deadline that all operations share.
     """
 
     def __init__(self, node: TalosNode, *, remaining_seconds: Callable[[], float], cancellation: Cancellation) -> None:
@@ -65,7 +66,10 @@ class TalosMemberFiles:
         return offsets
 
     def _read_chunks(self, name: str) -> Generator[bytes]:
-        """Yield a file's chunks and check its size, because Talos reports a failed read as a normal end of file."""
+        """Download a file from the node and yield it in chunks. Raises EtcdError if the download is truncated.
+
+        The received size must be checked, because Talos reports a failed read as a normal end of file.
+        """
         directory = "wal" if name.endswith(".wal") else "snap"
         received_bytes = 0
         path = f"{_MEMBER_DIRECTORY}/{directory}/{name}"
@@ -99,10 +103,10 @@ class TalosMemberFiles:
 
 
 def _find_last_v2_marker(chunks: Iterable[bytes]) -> int | None:
-    """Return the offset of the last v2 request marker in the written part of a WAL file, or None if it has no marker.
+    """Return the offset of the last marker of an etcd v2 request in a WAL file, or None if none is found.
 
-    Each record has an 8-byte header with a 7-byte length and a byte that encodes the padding (wal/encoder.go). A length
-    of zero marks the end of the written part.
+    Each WAL record has an 8-byte header, which consists of a 7-byte length and a byte that encodes the padding
+    (wal/encoder.go). The search stops at a length of zero, which marks the end of the data that etcd has written.
     """
     marker_offset: int | None = None
     buffer = b""

@@ -2,10 +2,11 @@
 
 - The talosconfig is reread for each connection, because the certificates that Talos issues to pods expire after six
   hours.
-- Talos reports neither etcd's cluster ID nor its revision. A hash of the Talos CA replaces the cluster ID, and revision
-  0 means unknown.
-- Talos does not expose HashKV. If etcd client certificates are configured, etcd is queried directly on the same node.
-  Otherwise, the hash can be computed from a second snapshot of that node.
+- Talos reports neither etcd's cluster ID nor its revision. This module uses a hash of the Talos CA as the cluster ID,
+  and reports an unknown revision as 0.
+- Talos does not expose etcd's HashKV call. If etcd client certificates are configured, the hash is requested directly
+  from etcd on the same node. Without those certificates, the hash can be computed by taking a second snapshot from that
+  node.
 """
 
 from __future__ import annotations
@@ -97,10 +98,12 @@ class TalosNodes:
             )
 
     def nodes(self) -> Sequence[str]:
-        """Return the node addresses from the configuration, the talosconfig or etcd's member list, in that order.
+        """Return the addresses of the control-plane nodes.
 
-        The talosconfig's endpoints are the last resort, because an endpoint may be a Service in front of several nodes,
-        or a VIP that disappears when etcd loses quorum.
+        The addresses come from the first of these sources that is not empty: the etcd-dr configuration, the
+        talosconfig's nodes, etcd's member list, and the talosconfig's endpoints. The endpoints are the last resort,
+        because an endpoint may be a Service in front of several nodes, or a virtual IP that disappears when etcd loses
+        quorum.
         """
         context = self.context()
         addresses = self._section.nodes or context.nodes or self._discover_nodes(context) or context.endpoints
@@ -149,7 +152,10 @@ class TalosNodes:
         return read_talosconfig(path, context=self._section.context)
 
     def _discover_nodes(self, context: TalosContext) -> tuple[str, ...]:
-        """Query the endpoints for member hosts in parallel, because each request hangs if etcd is down."""
+        """Return the hosts of the etcd members, as reported by the talosconfig's endpoints.
+
+        The endpoints are queried in parallel, because each request hangs if etcd is down.
+        """
         deadline = min(self._section.request_timeout.total_seconds(), _DISCOVERY_SECONDS)
 
         def query_hosts(endpoint: str) -> tuple[str, ...]:
@@ -172,11 +178,12 @@ class TalosNodes:
 class TalosConnector:
     """An `EtcdConnector` whose endpoints are Talos nodes, such as `talos://10.0.0.2:50000`.
 
-    `etcd` connects to the same members directly, if etcd client certificates are configured. `scratch` enables
-    computing HashKV from a second snapshot.
+    If etcd client certificates are configured, `etcd` is a connector that reaches the same members directly. `scratch`
+    provides the temporary space needed to compute HashKV from a second snapshot.
 
-    If `is_lenient` is set, an unavailable status call results in an empty status, so that snapshots still work. Talos
-    before 1.5 has no such call, and versions before 1.9.6 and 1.10.1 deny it to the os:etcd:backup role.
+    If `is_lenient` is set and the Talos call for etcd's status is unavailable, an empty status is returned, so that
+    snapshots can still be taken. That call does not exist before Talos 1.5, and the os:etcd:backup role cannot use it
+    before versions 1.9.6 and 1.10.1.
     """
 
     fleet: TalosNodes
@@ -211,7 +218,7 @@ class TalosMember:
     is_lenient: bool = False
 
     def pin(self, member_id: int | None) -> None:
-        """Do nothing, because the endpoint is the address of one node."""
+        """Do nothing, because a Talos endpoint always refers to the same node and does not need to be pinned."""
 
     def status(self, *, deadline: float) -> MemberStatus:
         try:
@@ -261,10 +268,11 @@ class TalosMember:
             return boltdb.hash_kv(file.path, revision=revision or None, workers=1)
 
     def read(self, *, linearizable: bool, deadline: float) -> int:
-        """Perform a read and return the revision, or 0 if only the Talos API is available.
+        """Perform a test read on this member and return the revision.
 
-        Through Talos, this lists the members on the node's own etcd. That read is linearizable (etcd: clientv3,
-        MemberList), so it confirms that the cluster has quorum and that this member has caught up.
+        If only the Talos API is available, this method requests the member list from the node's own etcd and returns 0.
+        That request is linearizable (etcd: clientv3, MemberList), so it confirms that the cluster has quorum and that
+        this member is up to date.
         """
         if self.etcd is not None:
             return self.etcd.read(linearizable=linearizable, deadline=deadline)
@@ -312,8 +320,9 @@ def _is_call_unavailable(error: EtcdError) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class TalosMemberProbe:
-    """A `MemberProbe` limited to what Talos publishes, because etcd's HTTP endpoints require etcd client
-    certificates.
+    """A `MemberProbe` that reports only the information available through the Talos API.
+
+    It does not query etcd's HTTP endpoints, because they require etcd client certificates.
     """
 
     fleet: TalosNodes

@@ -40,7 +40,10 @@ from etcd_dr.hints import ShellCommand, hint
 NONCE_KEY = "etcd-dr-call"
 CLOCK_LOG_SERVICES = ("machined", "apid")
 CLOCK_LOG_LINES = 300
-"""The number of log lines to search. Each call logs three lines, and `doctor` makes dozens of calls at once."""
+"""The number of log lines to search for the request that is used to read a node's clock.
+
+The limit is high because Talos logs three lines per API call, and `etcd-dr doctor` makes dozens of calls at once.
+"""
 
 _LOG_TIMESTAMP = re.compile(r"(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d)(\.\d{1,6})?")
 _UPLOAD_MESSAGE_BYTES = 64 << 10
@@ -51,9 +54,9 @@ _EMPTY_REQUEST = common_pb2.Nothing()
 
 
 def parse_clock_reading(log: str, nonce: str, *, sent_at: float, received_at: float) -> ClockReading | None:
-    """Read the clock from the log line that contains `nonce`.
+    """Return the node's time from the log line that contains `nonce`, or None if no timestamp is found.
 
-    Talos logs in UTC, and the arguments are local Unix times.
+    Talos writes log timestamps in UTC. `sent_at` and `received_at` are Unix timestamps from this machine's clock.
     """
     for line in reversed(log.splitlines()):
         prefix, marker, _ = line.partition(f"{NONCE_KEY}={nonce}")
@@ -193,14 +196,15 @@ class GrpclibTalosNode:
             ) from error
 
     def clock_reading(self, *, deadline: float) -> ClockReading:
-        """Read the node's clock from the log entry for a test call.
+        """Read the node's clock by sending a test request and finding its timestamp in the node's log.
 
-        The Talos time API is not used, because it queries a time server and fails if none is reachable. A node without
-        time sync would contact the default server on the internet (v1alpha1_time.go).
+        The Talos time API is not used, because it queries a time server and fails if none is reachable. On a node
+        without time synchronization, that API would contact the default server on the internet (v1alpha1_time.go).
 
-        machined logs each call before it responds (pkg/grpc/middleware/log), so the timestamp falls within the round
-        trip. It has microsecond precision from Talos 1.5 (siderolabs/talos#7491). Older versions need apid's log, which
-        can lag. A nonce distinguishes this call from other calls, including those before a clock change.
+        The machined service logs each request before it responds (pkg/grpc/middleware/log), so the timestamp is taken
+        during the round trip. Since Talos 1.5, the timestamp has microsecond precision (siderolabs/talos#7491). On
+        older versions, apid's log is used instead, although its entries can be delayed. The request carries a nonce
+        that distinguishes it from other requests, including any that were logged before the clock was changed.
         """
         clock = self._connection.clock
         nonce = secrets.token_hex(8)
@@ -344,10 +348,10 @@ class GrpclibTalosNode:
 
 
 def extract_kubeconfig(compressed: bytes) -> bytes:
-    """Extract the kubeconfig without reading past it, because Talos omits the tar padding (v1alpha1_server.go,
-    Kubeconfig).
+    """Extract the kubeconfig from a compressed tar archive. Raises ValueError if the archive is invalid.
 
-    Raises ValueError if the archive is invalid.
+    Reading stops at the end of the kubeconfig, because Talos omits the tar padding that should follow it
+    (v1alpha1_server.go, Kubeconfig).
     """
     decompressor = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16)
     has_entries = False
@@ -398,7 +402,7 @@ def _to_service_report(row: machine_pb2.ServiceInfo) -> ServiceReport:
 
 
 def _shorten(text: str) -> str:
-    """Remove the middle of a long message, because Talos lists the final outcome last."""
+    """Shorten a long message by removing its middle. The end is kept, because Talos reports the outcome there."""
     text = collapse_whitespace(text)
     half = _MAX_MESSAGE_LENGTH // 2
     return text if len(text) <= _MAX_MESSAGE_LENGTH else f"{text[:half]}…{text[-half:]}"

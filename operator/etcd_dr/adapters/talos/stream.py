@@ -1,13 +1,13 @@
 """Streaming downloads from a Talos node.
 
-- The event loop thread reads messages and passes them to the consumer thread in 256 KiB batches. Passing each 1 KiB
-  message separately would cost more than reading it. The first message is passed immediately.
+- The event loop thread reads messages and passes them to the consumer thread in 256 KiB batches, because passing each 1
+  KiB message separately would take longer than reading it. Only the first message is passed immediately.
 - Reading pauses when a few MiB are queued, and HTTP/2 flow control then slows down the node.
-- The stall timeout runs only while waiting for the node, not while waiting for the consumer.
-- An error is raised after the consumer has received all earlier batches.
-- grpclib's overhead per message accounts for a third of the work, so `BulkSource` drains its private buffer directly.
-  If a grpclib version does not have that buffer, messages are read one at a time. A test checks that both methods
-  return the same data.
+- The stall timeout counts only the time spent waiting for the node, not the time spent waiting for the consumer.
+- If the download fails, the consumer receives all earlier batches before the error is raised.
+- `BulkSource` reads directly from grpclib's private buffer, because grpclib's per-message overhead accounts for a third
+  of the processing time. If the installed grpclib does not have that buffer, messages are read one at a time. A test
+  checks that both methods return the same data.
 """
 
 from __future__ import annotations
@@ -212,7 +212,7 @@ class TalosStream:
             raise self._translate_error(self._queue.failure) from self._queue.failure
 
     async def _read(self) -> None:
-        """Receive all messages and pass the outcome to the consumer. This runs in the event loop thread."""
+        """Receive all messages in the event loop thread, then report success or failure to the consumer thread."""
         failure: BaseException | None = None
         watchdog = _StallWatchdog(self._stall_deadline, asyncio.current_task())
         try:

@@ -89,7 +89,10 @@ def read_talosconfig(path: Path, *, context: str | None = None) -> TalosContext:
 
 
 def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> TalosContext:
-    """Parse the given or current context. Errors never include key material."""
+    """Parse a talosconfig and return the named context, or the current context if no name is given.
+
+    Error messages never include key material.
+    """
     try:
         document = yaml.safe_load(text)
     except (yaml.YAMLError, RecursionError) as error:

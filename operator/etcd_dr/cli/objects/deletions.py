@@ -1,7 +1,7 @@
 """Lists the deletions in the change log for `etcd-dr objects list --deleted --since TIME`.
 
-The search is fast because it reads only names. It omits short-lived objects such as pods unless the user selects them
-explicitly.
+The search is fast because it reads only the names of objects, not their contents. Short-lived objects such as pods are
+not listed unless the user selects them explicitly.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.objects.logged import LoggedObjects, UnrecordedInterval  # Loads numpy.
 
 _BURST_INTERVAL = timedelta(minutes=1)
-"""Deletions in one namespace that are at most this far apart are treated as a single incident."""
+"""The maximum time between two deletions in a namespace for them to be treated as one incident."""
 _MAX_COMMANDS = 5
 _MAX_GAPS = 5
 _INCOMPATIBLE_WITH_SINCE = {
@@ -142,7 +142,10 @@ def _coverage_notes(
             else "Deletions in this gap are not listed."
         )
         length = format_prose_duration(gap.until - gap.since)
-        yield f"Nothing was recorded from {format_timestamp(gap.since)} to {format_timestamp(gap.until)} ({length}). {detail}"
+        yield (
+            f"Nothing was recorded from {format_timestamp(gap.since)} to {format_timestamp(gap.until)} ({length}). "
+            f"{detail}"
+        )
     if len(gaps) > _MAX_GAPS:
         yield f"{format_count(len(gaps) - _MAX_GAPS, 'older gap')} not shown. To list all gaps, use -o json."
     if not logged.log.is_recording(now=now):
@@ -211,7 +214,10 @@ class _DeletionBurst:
 
 
 def _preview_commands(rows: Sequence[_DeletionRow]) -> Iterator[str]:
-    """Yield a dry-run restore command for the state before each burst of deletions. `rows` must be newest first."""
+    """Yield one dry-run restore command for each group of deletions that happened close together.
+
+    Each command restores a namespace to its state just before those deletions. `rows` must be sorted newest first.
+    """
     bursts: list[_DeletionBurst] = []
     for row in rows:
         namespace = row.namespace or (row.name if row.resource == "namespaces" else "")

@@ -1,7 +1,7 @@
 """Option handling shared by the `objects` commands.
 
-Without `--from` or `--at`, the commands read the newest verified snapshot, or take a new snapshot if no store is
-configured. The search order is defined in workflows/objects/sources.py.
+If neither `--from` nor `--at` is specified, the commands read the newest verified snapshot, or take a new snapshot if
+no store is configured. The order in which data sources are searched is defined in workflows/objects/sources.py.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ _ADMIN_KUBECONFIG = Path("/etc/kubernetes/admin.conf")
 def is_data_directory(path: str) -> bool:
     """Return whether `path` is an etcd data directory.
 
-    An inaccessible path counts as a data directory, so that the attempt to open it reports the actual error.
+    If the path is inaccessible, return True, so that the caller tries to open it and reports the underlying error.
     """
     try:
         return any(Path(path, part).is_dir() for part in ("member", "snap", "wal"))
@@ -75,9 +75,9 @@ def is_data_directory(path: str) -> bool:
 def _open_member_data(
     invocation: Invocation, path: Path, context: Context
 ) -> AbstractContextManager[OpenDatabase] | None:
-    """Return a context manager that opens a member's database, or None if `path` is not a member's data.
+    """Return a context manager that opens an etcd member's database, or None if `path` has no member data.
 
-    As in etcd, `ETCD_WAL_DIR` specifies a separate WAL directory.
+    As in etcd, the `ETCD_WAL_DIR` environment variable can specify a separate WAL directory.
     """
     with suppress(OSError):
         if path.name != "db" and path.is_file():
@@ -98,14 +98,14 @@ def _open_member_data(
 
 
 class SourceResolver:
-    """The data sources from which a command reads Kubernetes objects.
+    """Selects the data sources from which a command reads Kubernetes objects.
 
-    If the user specifies `--from` or `--at`, only that source is used. Otherwise, all configured sources are searched,
-    and these arguments select the data to read from the change log:
+    If the user specifies a source with `--from` or `--at`, only that source is used. If neither option is given, all
+    configured sources are searched, and the following arguments select the data to read from the change log:
 
     - `deleted` selects the state just before the matching objects were last deleted.
     - `revision` selects the state at that revision.
-    - `versions` selects every version of an object, and skips snapshots that the log already covers.
+    - `versions` selects every version of an object. Snapshots from periods that the change log covers are skipped.
     """
 
     def __init__(
@@ -217,9 +217,9 @@ class SourceResolver:
                 yield from logged.deletions(self._deleted)
 
     def _history_windows(self, limit: int) -> Iterator[HistoryWindow]:
-        """Yield the key history of each source, including up to `limit` snapshots.
+        """Yield the key history from each data source, reading at most `limit` snapshots.
 
-        Report and skip unreadable sources.
+        If a source cannot be read, it is reported and skipped.
         """
         if self.is_explicit:
             with self.open_database() as database:
@@ -286,7 +286,10 @@ def _qualify_names(words: Sequence[str]) -> Sequence[str]:
 
 
 def parse_name(words: Sequence[str], namespaces: list[str]) -> tuple[str, ObjectSelector]:
-    """Return `KIND/NAME` and its selector. Raises UsageError if several objects are specified."""
+    """Parse the arguments that name one object, and return its `KIND/NAME` string and a selector for it.
+
+    Raises UsageError if several objects are specified.
+    """
     pairs = _qualify_names(words)
     if len(pairs) > 1:
         raise UsageError(
@@ -301,7 +304,10 @@ def parse_name(words: Sequence[str], namespaces: list[str]) -> tuple[str, Object
 def open_server(
     invocation: Invocation, credentials: ApiCredentialOptions, *, cancellation: Cancellation
 ) -> Iterator[ObjectServer]:
-    """Connect to the API server in the user's kubeconfig. `cancellation` also interrupts waits between retries."""
+    """Connect to the Kubernetes API server that is specified in the user's kubeconfig.
+
+    `cancellation` can stop a request even while it is waiting to be retried.
+    """
     if credentials.acts_as_group and not credentials.acts_as:
         raise UsageError(
             "impersonating a group requires a user",
@@ -362,10 +368,10 @@ def select_cluster(
     *,
     server_uid: Callable[[], str] = lambda: "",
 ) -> ClusterChoice:
-    """Return the settings that select a Kubernetes cluster in etcd and decrypt its values.
+    """Return the settings needed to find a Kubernetes cluster in etcd and decrypt its data.
 
-    Without an EncryptionConfiguration, values stay encrypted. Decryption errors are collected in `decryption_errors` if
-    it is given. Otherwise, they are printed once per encryption key.
+    If no EncryptionConfiguration is provided, encrypted values are not decrypted. Decryption errors are added to
+    `decryption_errors`. If that argument is None, one error is printed for each encryption key instead.
     """
     encryption_config = _encryption_config(invocation, storage)
     if encryption_config is None:

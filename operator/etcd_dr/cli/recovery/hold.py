@@ -75,7 +75,10 @@ def release(invocation: Invocation, options: RecoverReleaseCommand) -> None:
 
 
 def offer_to_block_scheduling(session: RecoverySession, prompter: Prompter) -> bool:
-    """Offer to block pod scheduling if etcd runs in a StatefulSet, and return whether this call blocked it."""
+    """If etcd runs in a StatefulSet, offer to block the scheduling of its pods.
+
+    Return True if scheduling was blocked as a result of this call.
+    """
     plane = session.control_plane
     screen = prompter.screen
     if plane is None or not get_platform(plane.platform).recreates_members:

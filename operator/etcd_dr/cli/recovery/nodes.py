@@ -1,4 +1,4 @@
-"""Node discovery for recoveries that have no `control_plane` configured."""
+"""Discover the cluster's nodes for a recovery if the configuration has no `control_plane` section."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def find_nodes(
 ) -> Target:
     """Discover the cluster's nodes and return a target that includes them.
 
-    If `is_required` is true, an unreadable store or a rejected SSH login is an error. A node that rejects the login is
-    still running, so it may have data that is newer than the snapshot.
+    If `is_required` is set, an error is raised when the store cannot be read or a node rejects the SSH login. Such a
+    node must not be ignored, because it is still running and may have newer data than the snapshot to be restored.
     """
     if target.server is not None:
         raise managed_cluster_error(target.server)
@@ -55,7 +55,10 @@ def find_nodes(
 
 
 def _newest_manifest(archive: Archive) -> Manifest | None:
-    """Return the manifest that best describes the current nodes, regardless of which snapshot will be restored."""
+    """Return the snapshot manifest that best describes the cluster's current nodes, or None if there is none.
+
+    The manifest does not have to belong to the snapshot that will be restored.
+    """
     catalog = read_catalog(archive)
     # Unsigned snapshots are usable here, because the user confirms every address that comes from the store.
     candidates = [catalog.newest_verified, *reversed(catalog.snapshots), *reversed(catalog.unsigned)]

@@ -1,7 +1,7 @@
-"""Terminal output for assessments, recovery methods and plans.
+"""Terminal output for cluster assessments, recovery methods and recovery plans.
 
-Methods are numbered from least to most destructive. To avoid repetition, callers pass the sentences that are already on
-the page as `already_shown`.
+Recovery methods are numbered from least to most destructive. Callers use the `already_shown` argument to list the
+sentences that they have already printed, so that those sentences are not repeated.
 """
 
 from __future__ import annotations
@@ -97,7 +97,10 @@ def as_sentence(text: str) -> str:
 
 
 def _headline(assessment: Assessment) -> tuple[str, str]:
-    """Return the assessment's headline and its style. A data loss warning takes precedence over the quorum status."""
+    """Return the text and style of the headline for a cluster assessment.
+
+    The headline shows a data loss warning if there is one, and the quorum status if there is not.
+    """
     if assessment.data_warning:
         return assessment.data_warning, "bad"
     text, style = QUORUM_LABELS[assessment.quorum]
@@ -118,10 +121,11 @@ def _headline(assessment: Assessment) -> tuple[str, str]:
 def quorum_lines(
     assessment: Assessment, lock: RecoveryLock | None = None, *, paste: HintCompleter | None = None
 ) -> Page:
-    """Yield the headline and the warnings that the user must read before starting a recovery.
+    """Yield the assessment headline and the warnings that the user must read before starting a recovery.
 
-    `lock` is the lock of an unfinished recovery, if any. If `paste` is given, the output suggests a command to restore
-    missing data. Omit it if the current command already offers that restore.
+    If an earlier recovery has not finished, `lock` is the lock that it still holds. If `paste` is given and the cluster
+    has lost data, the output suggests a command that restores the data. Omit `paste` if the current command already
+    offers to restore the data.
     """
     text, style = _headline(assessment)
     regression = assessment.regression
@@ -266,9 +270,10 @@ def candidate_page(
     already_shown: Collection[str] = (),
     verbose: bool = True,
 ) -> Page:
-    """Yield a numbered list of the available recovery methods, followed by the unavailable ones.
+    """Yield a numbered list of the available recovery methods, followed by the unavailable methods.
 
-    If `paste` is None, the commands are omitted because the user selects a method by its number.
+    Each available method is normally shown with the command that runs it. Pass `paste=None` to omit these commands when
+    the user will select a method by its number.
     """
     possible = [(number, candidate) for number, candidate in enumerate(candidates, start=1) if candidate.is_possible]
     for number, candidate in possible:
@@ -343,9 +348,10 @@ def candidate_block(
 
 
 def merge_similar(sentences: Iterable[str], *, placeholder: str = "") -> Iterator[str]:
-    """Yield the sentences, merging those that differ only in a leading `NAME: `.
+    """Yield the sentences, merging any that are identical except for a leading `NAME: ` prefix.
 
-    If `placeholder` is given, it replaces further occurrences of the name in a merged sentence.
+    For example, "a: is down" and "b: is down" become "a, b: is down". If `placeholder` is given, it replaces each name
+    that is repeated in the body of a merged sentence.
     """
     groups: dict[str, list[tuple[str, str]]] = {}
     for sentence in dict.fromkeys(sentences):
@@ -418,7 +424,10 @@ def _difference_hint(difference: EnvironmentDifference) -> str:
 
 
 def _discarded_writes_lines(plan: Plan) -> list[str]:
-    """Explain where discarded writes are preserved if the plan rolls back a cluster that has quorum."""
+    """Return lines that explain where to find the writes that a rollback discards.
+
+    The list is empty unless the plan rolls back a cluster that still has quorum.
+    """
     if plan.method not in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) or plan.facts.standing != QuorumStatus.HELD:
         return []
     lines = ["The cluster keeps accepting writes until etcd is stopped. Those writes are discarded too."]

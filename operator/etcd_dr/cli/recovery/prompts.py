@@ -1,7 +1,8 @@
 """Terminal prompts for interactive recoveries.
 
-Prompts use plain lines of text, so they work on dumb terminals, over SSH and with screen readers. An invalid response
-repeats the prompt. End of input (Ctrl-D) or a signal (Ctrl-C) cancels it.
+Prompts use plain lines of text, so they work on dumb terminals, over SSH and with screen readers. If the user enters an
+invalid response, the prompt is repeated. The user can cancel a prompt with Ctrl-D (end of input) or with a signal such
+as Ctrl-C.
 """
 
 from __future__ import annotations
@@ -64,7 +65,10 @@ class Prompter:
             self.screen.line(f"Invalid answer. Enter one of: {', '.join(choices)}, q")
 
     def prompt(self, question: str, parse: Callable[[str], _Parsed]) -> _Parsed:
-        """Prompt for a value and return it parsed. If `parse` raises UsageError, print the error and prompt again."""
+        """Prompt for a value, and return the result of passing it to `parse`.
+
+        If `parse` raises UsageError, print the error and prompt again.
+        """
         while True:
             response = self._read_line(f"{question} (q to quit): ")
             if response.lower() in STOP_WORDS:

@@ -115,7 +115,10 @@ def _plan_restore_interactively(
 def _plan_without_prompts(
     session: RecoverySession, screen: Screen, choice: RecoveryChoice, *, command: str, verbose: bool
 ) -> Plan:
-    """Plan a restore for `--yes`. Decisions that would require a prompt must be specified with flags."""
+    """Plan a restore without prompting the user, as requested by `--yes`.
+
+    Any choice that would normally require a prompt must be specified with a command-line flag.
+    """
     overview = _assess(session, screen, choice)
     alternatives = _alternatives(overview)
     if alternatives and not choice.options.roll_back:
@@ -164,7 +167,10 @@ def _alternatives(overview: RecoveryOverview) -> list[Candidate]:
 
 
 def _choose_method(overview: RecoveryOverview, prompter: Prompter) -> Candidate:
-    """Return the recovery method to use, prompting only if another method may lose less data than a restore."""
+    """Return the recovery method to use.
+
+    The user is prompted to choose only if another method might lose less data than restoring a snapshot.
+    """
     snapshot_restore = _restore_candidate(overview)
     alternatives = _alternatives(overview)
     if not alternatives:

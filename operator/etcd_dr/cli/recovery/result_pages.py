@@ -191,9 +191,10 @@ def _next_commands(status: RecoveryStatus) -> HintBlock:
 
 
 def instruction_part(instruction: str) -> PageElement:
-    """Render the instruction of a manual step.
+    """Render the instruction for a recovery step that the user must perform manually.
 
-    A single-line instruction is not wrapped, because plans from earlier releases embed the command in that line.
+    A single-line instruction is not wrapped, because in plans from earlier releases that line includes the command to
+    run.
     """
     return hint_block(instruction, label="  ") if "\n" in instruction else (f"  {instruction}", "whole")
 
@@ -253,9 +254,10 @@ def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, s
 class RecoveryProgressPrinter:
     """Prints the progress of a recovery as journal entries are written. This class is thread-safe.
 
-    A step is printed when it finishes. Steps that wait are also announced when they start, because they can take
-    minutes. The output is append-only, so that it works on a dumb terminal. `done` contains the IDs of the steps that
-    were completed before the recovery was resumed.
+    Each step is printed when it finishes. A step that waits for a condition is also printed when it starts, because it
+    can take minutes. Printed lines are never redrawn, so the output works on a dumb terminal.
+
+    For a resumed recovery, `done` contains the IDs of the steps that are already complete.
     """
 
     def __init__(self, screen: Screen, plan: Plan, *, done: Iterable[str] = ()) -> None:

@@ -83,9 +83,10 @@ from etcd_dr.workflows.recovery.session import IDENTITY_FLAG, NO_CHOICE, Recover
 
 
 def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
-    """Return the flags that reproduce a plan in a follow-up command, each preceded by a space.
+    """Return the command-line flags that recreate a recovery plan. Each flag is preceded by a space.
 
-    The flags identify the restore point explicitly, because a newer snapshot may exist by the time that command runs.
+    The flags specify the restore point explicitly, because a newer snapshot may exist by the time the user runs a
+    command with them.
     """
     options = choice.options
     is_restore = chosen.way is RecoveryMethod.RESTORE
@@ -393,7 +394,10 @@ def status(invocation: Invocation, options: RecoverStatusCommand) -> int:
 
 
 def _print_past_recovery(invocation: Invocation, session: RecoverySession, outcome: RecoveryOutcome) -> int:
-    """Print a past recovery and the cluster's current state. Return a nonzero status if the cluster is unhealthy."""
+    """Print the outcome of a past recovery and the current state of the cluster.
+
+    Returns the exit status, which is nonzero if the cluster is unhealthy.
+    """
     current = session.current_state()
     now = session.context.clock.now()
     copies = find_local_copies(recoveries_dir(session.state_dir, session.layout.cluster))

@@ -60,8 +60,9 @@ def open_session(
 ) -> Iterator[RecoverySession]:
     """Open the configured store and control plane, and yield a recovery session.
 
-    `resume_flags` are added to any resume or abort command in an error's hint. A signal cancels the session's context.
-    Event logging is disabled because the commands print their own progress.
+    If an error suggests running `recover resume` or `recover abort`, `resume_flags` are added to the suggested command.
+    If the process receives a termination signal, the session is canceled. Event logging is disabled because the
+    recovery commands print their own progress.
 
     Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
     """
@@ -143,9 +144,9 @@ def _discover_nodes(
 
 @contextmanager
 def _add_flags_to_hints(state_dir_flags: Sequence[str], resume_flags: Sequence[str]) -> Iterator[None]:
-    """Add the user's flags to the commands in an error's hint.
+    """Catch an error, add the user's flags to the commands that it suggests, and raise it again.
 
-    Without these flags, the suggested commands would fail on a check that the user has already overridden.
+    Without these flags, the suggested commands would fail a check that the user has already chosen to override.
     """
     try:
         yield

@@ -57,8 +57,8 @@ def run_wizard(
 ) -> _DialogResult:
     """Start an interactive recovery and return the result of `dialog`, which prompts the user for a plan.
 
-    If etcd runs in a StatefulSet, the wizard first offers to block pod scheduling. It removes that block again if the
-    dialog fails or returns no plan.
+    If etcd runs in a StatefulSet, the wizard first offers to block the scheduling of etcd pods. If `dialog` then fails
+    or returns no plan, the wizard unblocks scheduling.
     """
     blocked_scheduling = offer_to_block_scheduling(session, prompter)
     has_plan = False
@@ -199,9 +199,10 @@ def _choose_method(overview: RecoveryOverview, prompter: Prompter, options: Plan
 def _prompt_for_restore_point(
     overview: RecoveryOverview, candidate: Candidate, prompter: Prompter, options: PlanOptions
 ) -> Selector | None:
-    """Prompt for a restore point when rolling back a cluster that has quorum and a change log.
+    """Ask the user which restore point to roll the cluster back to.
 
-    Returns None if the prompt does not apply or if the user chooses the newest snapshot.
+    The prompt is shown only for a cluster that has quorum and a change log. Returns None if the prompt is not shown or
+    if the user chooses the newest snapshot.
     """
     log = overview.result.gathered.log.value
     is_rollback = (
@@ -231,9 +232,10 @@ def _parse_time_or_revision(response: str) -> Selector | None:
 
 
 def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
-    """Return whether a candidate is the default choice.
+    """Return whether the wizard should offer this recovery candidate as the default choice.
 
-    A specified restore point selects the restore even if it still needs confirmation.
+    If the user specified a restore point, restoring from a backup is the default even if that method still requires
+    confirmation.
     """
     if options.method is None:
         return candidate.is_recommended
@@ -243,7 +245,10 @@ def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
 
 
 def confirm_required_flags(candidate: Candidate, prompter: Prompter, choice: RecoveryChoice) -> RecoveryChoice:
-    """Prompt for each flag that a recovery method requires. Raises Cancelled if the user declines."""
+    """Ask the user to confirm each flag that a recovery method requires, and return the updated choice.
+
+    Raises Cancelled if the user declines any of the flags.
+    """
     statements = dict(choice.statements)
     options = replace(choice.options, method=candidate.way)
     if candidate.way is RecoveryMethod.RESTORE and options.selector is None:

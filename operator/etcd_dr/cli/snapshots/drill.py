@@ -101,7 +101,10 @@ def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
             yield hint_block(invocation.hints.complete(difference), label="- ")
         yield from key_file_warning_page(invocation, outcome.key_files)
         if outcome.store_error_message:
-            yield f"failed to record the result in the store: {outcome.store_error_message}. Use --no-record to skip this step"
+            yield (
+                f"failed to record the result in the store: {outcome.store_error_message}. Use --no-record to skip "
+                "this step"
+            )
 
     invocation.print_result(lambda: _drill_run_document(outcome, differences), page)
     return status
@@ -139,7 +142,10 @@ def _describe_drilled_restore_point(restore_point: PointInTimeDrillResult) -> st
         VerificationResult.FAILED: "NOT RESTORABLE (only the base snapshot is restorable)",
         VerificationResult.INCONCLUSIVE: "inconclusive",
     }
-    description = f"recovery to revision {restore_point.revision} ({format_count(restore_point.changes, 'change')} after the snapshot)"
+    description = (
+        f"recovery to revision {restore_point.revision} ({format_count(restore_point.changes, 'change')} after the "
+        "snapshot)"
+    )
     if not restore_point.revision and restore_point.at is not None:
         # The change log could not be read up to the specified time, so the revision is unknown.
         description = f"recovery to {format_timestamp(restore_point.at)}"

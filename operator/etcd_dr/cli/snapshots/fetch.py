@@ -1,8 +1,11 @@
-"""The `etcd-dr snapshot fetch` command, which downloads a restore point as a plain file and extracts companion files.
+"""The `etcd-dr snapshot fetch` command, which downloads a restore point as a plain database file.
 
-With `--to -`, the database goes to standard output and all other output goes to standard error. Piped data cannot be
-retracted, so the last bytes are withheld until the digest matches the manifest. A damaged snapshot therefore has no
-trailer, and `etcdutl snapshot restore` rejects it.
+The command can also extract the companion files (control-plane files) that are stored with a snapshot.
+
+With `--to -`, the database is written to standard output and all messages are written to standard error. Because a
+write to a pipe cannot be undone, the last bytes are written only after the digest of the data has been checked against
+the manifest. If the snapshot is damaged, the output lacks its trailing checksum, so `etcdutl snapshot restore` rejects
+it.
 """
 
 from __future__ import annotations
@@ -99,9 +102,10 @@ def fetch(invocation: Invocation, options: SnapshotFetchCommand) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _FetchedDatabase:
-    """A downloaded plain database file.
+    """A database that was downloaded as a plain file.
 
-    `built` is set if changes were applied to the base snapshot. `revision_bump` is 0 if the revision was not bumped.
+    `built` is set if the database was built by replaying the change log onto a snapshot. `revision_bump` is the amount
+    by which the etcd revision was increased, or 0 if it was not increased.
     """
 
     path: Path
@@ -193,10 +197,11 @@ def _fetch_database(
     files: FileSink,
     known: Sequence[Snapshot],
 ) -> _FetchedDatabase:
-    """Write the restore point's database to a file or to standard output.
+    """Download the database at a restore point, and write it to a file or to standard output.
 
-    If changes must be applied, piped output is first built in scratch space. The database is checked against the hashes
-    of the `known` snapshots whose revisions it contains.
+    If changes must be replayed and the destination is standard output, the database is first built in a temporary file.
+    If the built database contains the revision of a snapshot in `known`, it is checked against the hash of that
+    snapshot.
     """
     to = Path(options.to or "-")
     overwrite = options.overwrite
@@ -235,10 +240,10 @@ def _fetch_database(
 
 @dataclass(frozen=True, slots=True)
 class _RestoreInstructions:
-    """Instructions for restoring a file manually.
+    """Instructions for manually restoring a cluster from a snapshot file.
 
-    `command` restores a single-member cluster. If the cluster had several voters, `member_commands` maps each member's
-    name to the command that restores it as part of the same cluster.
+    `command` restores a single-member cluster. If the original cluster had several voting members, `member_commands`
+    maps each member's name to its restore command. Together, these commands recreate the multi-member cluster.
     """
 
     command: str
@@ -339,7 +344,10 @@ def _reject_terminal(stream: TextIO) -> None:
 
 
 def reject_special_file(to: Path) -> None:
-    """Raise UsageError if the destination is a device, pipe or socket, because a regular file would replace it."""
+    """Raise UsageError if the destination is a device, a pipe or a socket.
+
+    Saving to such a path would replace the special file with a regular file.
+    """
     try:
         mode = os.stat(to).st_mode  # noqa: PTH116 - follows symbolic links
     except (OSError, ValueError):

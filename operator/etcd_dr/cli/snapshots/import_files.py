@@ -93,9 +93,10 @@ def _imported_file_document(name: str, outcome: ImportOutcome) -> ImportedFileDo
 def _import_all(
     access: ClusterAccess, request: ImportRequest, files: Iterable[Path], keys: Iterable[str]
 ) -> tuple[list[tuple[str, ImportOutcome]], list[tuple[str, EtcdDrError]]]:
-    """Import the files and objects, and return the successful and the rejected imports.
+    """Import snapshots from local files and store objects, and return the successful and rejected imports.
 
-    If several files or a prefix are specified, an invalid file does not stop the remaining imports.
+    If the user specified several files or a key prefix, an invalid file is recorded as rejected and the remaining files
+    are still imported.
     """
     ports = access.toolset.with_identities()
     check_can_store(ports)  # Report a problem that affects all files only once.
@@ -140,7 +141,10 @@ def _stat_files(files: Iterable[Path]) -> Iterator[ListedBackupFile]:
 
 
 def _requests_by_file(request: ImportRequest, files: Iterable[ListedBackupFile]) -> dict[str, ImportRequest]:
-    """Return an import request for each file. The time zone of the file names is inferred from all files together."""
+    """Return an import request for each file, keyed by file name.
+
+    The time zone of the timestamps in the file names is inferred by comparing all of the files.
+    """
     return {file.name: replace(request, utc_offset=file.utc_offset) for file in with_utc_offsets(files)}
 
 

@@ -1,4 +1,4 @@
-"""Inspection of a file or a point in time for `snapshot status` and `snapshot verify`."""
+"""Inspects a database file or a restore point for the `snapshot status` and `snapshot verify` commands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 
 def examine_file(invocation: Invocation, file: Path, *, full: bool) -> InspectedFile:
-    """Inspect a file in any supported encoding. `full` also verifies the checksum and computes HashKV."""
+    """Inspect a snapshot file, which may be compressed or encrypted.
+
+    If `full` is true, also verify the checksum and compute etcd's HashKV value.
+    """
     with cancel_on_signals() as cancellation:
         ports = ConfiguredToolset(
             Target(encryption=invocation.encryption()), invocation.context(cancellation)
@@ -38,7 +41,10 @@ def examine_selected_restore_point(invocation: Invocation, choice: RestorePointO
 
 
 def examine_restore_point(access: ClusterAccess, restore_point: RestorePoint, *, full: bool) -> InspectedFile:
-    """Inspect a temporary database for the restore point. The result's `path` is only a display name."""
+    """Build a temporary database from the restore point and inspect it.
+
+    The `path` field of the result is a name to display, not the path of a real file.
+    """
     from etcd_dr.workflows.changes.build import open_restore_point  # Loads numpy.
 
     ports = access.toolset.with_identities()

@@ -1,7 +1,7 @@
 """The `etcd-dr keygen` command, which generates encryption and signing keys.
 
 The keys have the same formats as the output of `age-keygen` and `ssh-keygen`. An existing file is never overwritten,
-because it may contain the only key for older snapshots.
+because it may contain the only key that can decrypt older snapshots.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def _read_public_key(file: Path) -> str:
 
 
 def _generate_encryption_pair(*, post_quantum: bool) -> tuple[str, str]:
-    """Return a new age recipient and the content of its identity file."""
+    """Generate an age key pair, and return the public key and the contents of the private key file."""
     # pyrage is imported here, because signing keys do not need it.
     if post_quantum:
         from etcd_dr.adapters.codec.age import AgeProgram
@@ -132,9 +132,9 @@ def _generate_signing_pair() -> tuple[str, str]:
 
 
 def _write_new_files(files: Mapping[Path, tuple[str, int]]) -> None:
-    """Create files from a mapping of paths to (content, mode), and remove them again if any write fails.
+    """Create the given files. `files` maps each path to the file's content and permission mode.
 
-    Raises UsageError if a file already exists.
+    If any write fails, the newly created files are removed. Raises UsageError if a file already exists.
     """
     created: list[Path] = []
     try:

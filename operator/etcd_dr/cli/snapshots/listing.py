@@ -1,7 +1,8 @@
 """The `etcd-dr snapshot list` command.
 
-The command must stay fast for thousands of snapshots, so it reads only their summaries and streams its JSON output. The
-point-in-time recovery window and the recording status are derived from object names alone.
+To stay fast with thousands of snapshots, the command reads only snapshot summaries and streams its JSON output. It
+determines the point-in-time recovery window and the status of the change log from the names of the stored objects,
+without downloading them.
 """
 
 from __future__ import annotations
@@ -209,7 +210,10 @@ def find_needed_keys(access: ClusterAccess, snapshots: Sequence[Snapshot]) -> tu
 
 
 def _find_nearby_clusters(invocation: Invocation, access: ClusterAccess) -> Iterator[_NearbyCluster]:
-    """Yield the clusters that have snapshots under nearby prefixes, in case the user specified the wrong location."""
+    """Yield the clusters that have snapshots under store prefixes close to the specified prefix.
+
+    These clusters are shown as suggestions, in case the user specified the wrong location.
+    """
     # Imported here, so that listing a directory that has snapshots does not load the configuration models.
     from etcd_dr.config.layers import STORE_VARIABLE
     from etcd_dr.config.stores import DirectorySection, is_directory

@@ -1,10 +1,11 @@
 """The `etcd-dr snapshot save` command, which takes a snapshot and writes it to the store.
 
 `save FILE` writes a plain file instead, as etcdctl does. The snapshot is first saved and verified in a temporary store
-next to the file, so that a full disk is detected before anything is replaced. The file is written atomically, and the
-temporary store is always removed.
+next to the file, so that a full disk is detected before an existing file is replaced. The file is written atomically,
+and the temporary store is always removed.
 
-`--disaster-copy` saves the best database file from the nodes of a Talos cluster whose etcd does not respond.
+`--disaster-copy` is intended for a Talos cluster in which etcd does not respond. It copies the database files directly
+from the nodes and saves the best copy.
 """
 
 from __future__ import annotations
@@ -70,7 +71,10 @@ class _SaveDestination:
     overwrite: bool = False
 
     def finish(self, snapshot: Snapshot) -> tuple[str, str]:
-        """Export the snapshot if necessary, and return its location for JSON output and for display."""
+        """Export the snapshot to a file if the user specified one, and return the snapshot's location.
+
+        The location is returned in two forms: one for JSON output and one for display.
+        """
         if self.file is None:
             folder = self.access.layout.folder(snapshot.id)
             return self.access.store.url(folder), self.access.shell_url(folder)

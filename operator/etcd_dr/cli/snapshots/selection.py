@@ -1,8 +1,10 @@
 """Selection of a snapshot or a point in time from command-line arguments.
 
-A time or revision selects that exact point if the change log covers it. Commands that pin, sign or delete always select
-a snapshot. `--trust-unsigned` applies to one invocation and accepts only IDs, because an alias such as `latest` could
-refer to a snapshot that the user has not reviewed.
+If the user specifies a time or revision that the change log covers, exactly that point is selected. However, the `pin`,
+`sign` and `delete` commands always select a stored snapshot.
+
+`--trust-unsigned` applies only to the current invocation. It accepts only snapshot IDs, because an alias such as
+`latest` could refer to a snapshot that the user has not reviewed.
 """
 
 from __future__ import annotations
@@ -67,7 +69,10 @@ def _warn_of_caution(invocation: Invocation, catalog: Catalog, snapshot: Snapsho
 def resolve_restore_point(
     invocation: Invocation, access: ClusterAccess, catalog: Catalog, selector: Selector, *, uses_content: bool = True
 ) -> RestorePoint:
-    """Resolve the selector and print any warnings. The change log is listed only for a time or a revision."""
+    """Return the restore point that matches the selector, and print any warnings about it.
+
+    The change log is read only if the selector specifies a time or a revision.
+    """
     if not isinstance(selector, AtTime | AtRevision) or not any(access.store.list_folders(access.layout.changes)):
         return RestorePoint.of(resolve_snapshot(invocation, catalog, selector, uses_content=uses_content))
     log = read_change_log(access.archive)
@@ -97,7 +102,8 @@ def read_trusted_catalog(access: ClusterAccess, trusted: Sequence[str] | None) -
 def find_change_log(invocation: Invocation, access: ClusterAccess) -> ChangeLog | None:
     """Return the change log, or None if it does not exist or cannot be read.
 
-    A store error is printed as a note, so that the command can still process the snapshots.
+    If the store returns an error, the error is printed instead of raised, so that the command can continue with
+    snapshots only.
     """
     try:
         if not any(access.store.list_folders(access.layout.changes)):

@@ -145,7 +145,10 @@ def _snapshot_rows(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cel
     if snapshot.clock_lead:
         yield (
             "clock",
-            f"the manifest has an incorrect time ({format_timestamp(manifest.taken_at)}), so the store's timestamp is used",
+            (
+                f"the manifest has an incorrect time ({format_timestamp(manifest.taken_at)}), so the store's timestamp is "
+                "used"
+            ),
         )
     yield "taken by", f"{manifest.taken_by} in {format_duration(timedelta(seconds=manifest.duration_seconds))}"
     if source.kind == "import":
@@ -218,7 +221,10 @@ def _companion_rows(companions: CompanionsFacts) -> Iterator[tuple[Cell, ...]]:
 
 
 def _describe_companions(companions: CompanionsFacts) -> str:
-    total = f"{format_count(len(companions.files), 'file')} ({format_size(sum(entry.size_bytes for entry in companions.files))})"
+    total = (
+        f"{format_count(len(companions.files), 'file')} "
+        f"({format_size(sum(entry.size_bytes for entry in companions.files))})"
+    )
     missing = f", {len(companions.missing)} missing" if companions.missing else ""
     encryption = "" if companions.is_encrypted else ", unencrypted"
     return f"{total}{missing}, {format_size(companions.stored_size_bytes)} stored{encryption}"

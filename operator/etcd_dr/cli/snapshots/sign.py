@@ -109,7 +109,11 @@ def _confirmation_text(intact: int, removed: int) -> str:
 def _select_snapshots(
     invocation: Invocation, access: ClusterAccess, ids: Sequence[str], *, by: str
 ) -> tuple[Sequence[Snapshot], Sequence[Snapshot], Sequence[RemovedSnapshot]]:
-    """Return the snapshots to examine, the already signed snapshots, and the removal records to write."""
+    """Select the snapshots that the `snapshot sign` command processes.
+
+    Returns the unsigned snapshots, the snapshots that are already signed, and the records that must be written to mark
+    snapshots as removed.
+    """
     archive = access.archive
     catalog = read_catalog(archive)
     if not ids:

@@ -65,9 +65,10 @@ def print_file_status(invocation: Invocation, inspected: InspectedFile) -> None:
 
 
 def _examine_plain(path: Path) -> InspectedFile | None:
-    """Inspect a plain database file on the fast path.
+    """Inspect an uncompressed, unencrypted database file without loading the configuration.
 
-    Returns None if the file has another format or cannot be inspected. The regular path then reports any error.
+    Returns None if the file has another format or cannot be inspected. In that case, the caller falls back to the
+    general inspection code, which reports any error.
     """
     kind = detect_plain_database(path)
     if kind is None:

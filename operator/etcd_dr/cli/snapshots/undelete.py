@@ -59,7 +59,8 @@ def _plan_page(invocation: Invocation, plan: UndeletePlan, *, now: datetime, dry
         yield table(("ID", "AGE", "DELETED AT"), rows, right=("AGE",))
     totals = (
         f"{format_count(len(plan.snapshots), 'snapshot')} ({format_count(len(plan.snapshot_objects), 'object')}), "
-        f"{format_count(len(plan.segments), 'change log segment')} and {format_count(len(plan.records), 'other record')}"
+        f"{format_count(len(plan.segments), 'change log segment')} and "
+        f"{format_count(len(plan.records), 'other record')}"
     )
     if dry_run:
         yield f"dry run: would restore {totals}"

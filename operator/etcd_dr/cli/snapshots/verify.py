@@ -1,6 +1,7 @@
-"""The `etcd-dr snapshot verify` command, which verifies stored snapshots, a local file or a point in time.
+"""The `etcd-dr snapshot verify` command, which verifies stored snapshots, a file or a restore point.
 
-Results for a file or a point in time are not recorded, because they do not verify a stored snapshot.
+Only the results for stored snapshots are saved in the store. The result for a local file or a point-in-time restore is
+not saved, because it does not apply to any stored snapshot.
 """
 
 from __future__ import annotations

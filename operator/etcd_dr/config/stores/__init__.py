@@ -1,11 +1,11 @@
 """Store settings, and parsing of the `--store` argument.
 
-To add a store type, add a module here, a field in `StoreSection`, and a branch in `wiring.open_store`. Fields refer to
-secrets only by file path, so a section is safe to print, compare and log.
+To add a store type, add a module here, a field in `StoreSection`, and a branch in `wiring.open_store`. Store settings
+contain only the paths of secret files and never the secrets themselves, so they are safe to print, compare and log.
 
-`--store` accepts a directory, a URL or the name of a configured store. `resolve_store` marks an ambiguous argument
-instead of guessing, and opening that store fails. A directory that already contains snapshots takes precedence over a
-configured store with the same name.
+`--store` accepts a directory, a URL or the name of a configured store. A directory that already contains snapshots
+takes precedence over a configured store with the same name. If the argument is ambiguous, `resolve_store` records the
+ambiguity in its result instead of guessing, and any attempt to open the store fails.
 """
 
 from __future__ import annotations
@@ -75,9 +75,10 @@ class StoreSection(Section):
 
     @property
     def note(self) -> str:
-        """A warning about stray characters around the configured prefix, or an empty string.
+        """A warning if the store prefix starts or ends with whitespace or quotes, or an empty string if not.
 
-        The prefix is not corrected automatically, because that would switch to a different, empty location.
+        These characters are not removed automatically, because the corrected prefix would point to a different location
+        that contains no snapshots.
         """
         if self.name == COMMAND_LINE_STORE_NAME or self.prefix == (stripped := self.prefix.strip(STRAY_CHARACTERS)):
             return ""
@@ -87,10 +88,10 @@ class StoreSection(Section):
         )
 
     def url_with_settings(self, url: str) -> str:
-        """Add the store's settings to one of its URLs, so that the result can be passed to `--store`.
+        """Add the store's settings to a URL in that store, so that the result can be passed to `--store`.
 
-        A store that was specified by URL keeps all its parameters. A configured store adds only the settings that are
-        needed to reach it.
+        If the user specified the store as a URL, all parameters of the original URL are added. If the store is defined
+        in the configuration file, only the settings that are needed to connect to it are added.
         """
         return self.settings.url_with_settings(url, include_all=self.name == COMMAND_LINE_STORE_NAME)
 
@@ -98,10 +99,11 @@ class StoreSection(Section):
         return self.model_copy(update={self.kind: self.settings.with_max_timeout(limit)})
 
     def split_cluster_folder(self) -> tuple[StoreSection, str] | None:
-        """Return the parent store and the cluster name if this location looks like a cluster's folder, or None.
+        """Split a location that points to a cluster's folder into the parent store and the cluster name.
 
-        Commands print URLs such as `s3://bucket/prefix/v1/prod/`, optionally followed by `snapshots/...`. This method
-        checks only the path, so the caller must confirm the match from the contents.
+        Such a location has the form that etcd-dr prints, such as `s3://bucket/prefix/v1/prod/`, optionally followed by
+        `snapshots/...`. Returns None for any other location. Because this method checks only the path, the caller must
+        confirm the result by inspecting the contents of the store.
         """
         path = self.prefix if self.directory is None else str(self.directory.path)
         parts = path.split("/")
@@ -135,9 +137,9 @@ class ResolvedStore:
 
     section: StoreSection
     folder_of: tuple[StoreSection, str] | None = None
-    """The parent store and the cluster name, if the path looks like a cluster's folder.
+    """The parent store and the cluster name, if the specified path looks like a cluster's folder.
 
-    This is ignored if the location contains clusters itself.
+    This field is ignored if the path turns out to be a store with its own cluster folders.
     """
     ambiguity: str = ""
     next_step: str = ""
@@ -145,9 +147,9 @@ class ResolvedStore:
 
 
 def resolve_store(text: str, *, configured_stores: Sequence[StoreSection] = ()) -> ResolvedStore:
-    """Resolve a directory path, a URL or the name of a configured store.
+    """Convert a directory path, a URL or the name of a configured store to store settings.
 
-    This checks local directories but makes no network requests. Raises ValueError if the text is invalid.
+    This function checks local directories but makes no network requests. Raises ValueError if `text` is invalid.
     """
     location = text.strip(STRAY_CHARACTERS)
     if not location or "\0" in text:
@@ -194,7 +196,10 @@ def _validate_section(fields: dict[str, object]) -> StoreSection:
 
 
 def _directory_store(path: Path) -> StoreSection:
-    """Return the settings for a directory store. Validation is unnecessary and would build every store's schema."""
+    """Return the settings for a store in the given directory.
+
+    Validation is skipped, because it is unnecessary here and would make pydantic build the schema of every store type.
+    """
     return StoreSection.model_construct(
         name=COMMAND_LINE_STORE_NAME, directory=DirectorySection.model_construct(path=path)
     )
@@ -223,7 +228,8 @@ def _resolve_path(text: str, location: str, *, configured_stores: Sequence[Store
         return ResolvedStore(section, folder_of=_find_parent_store(section))
     return ResolvedStore(
         section,
-        ambiguity=f"the store is ambiguous: the directory ./{location} does not exist, and the name could also refer to "
+        ambiguity=f"the store is ambiguous: the directory ./{location} does not exist, and the name could also refer "
+        "to "
         f"the bucket s3://{location}",
         next_step=f"To use the bucket, specify s3://{location}. To use the directory, create it and specify "
         f"./{location}.",
@@ -248,10 +254,11 @@ def _resolve_name(location: str, directory: StoreSection, named: StoreSection) -
 
 
 def _find_parent_store(section: StoreSection, *, is_url: bool = False) -> tuple[StoreSection, str] | None:
-    """Return the parent store and the cluster name if a directory is in a cluster's folder, or None.
+    """Return the parent store and the cluster name if the path points into a cluster's folder, or None.
 
-    A missing folder matches only if it was specified as a URL, which is the form that etcd-dr prints. A missing plain
-    path could be a failed mount.
+    If the folder does not exist, it is recognized only if the user specified it as a URL, which is the form that
+    etcd-dr prints. A plain path is not recognized in that case, because the folder could be missing due to a failed
+    mount.
     """
     outer = section.split_cluster_folder()
     if outer is None:
@@ -267,9 +274,10 @@ def _find_parent_store(section: StoreSection, *, is_url: bool = False) -> tuple[
 
 
 def _inherit_settings(section: StoreSection, *, configured_stores: Sequence[StoreSection]) -> StoreSection:
-    """Inherit the settings of a configured store if the section refers to a cluster's folder in that store.
+    """If `section` points to a cluster's folder in a configured store, add that store's settings to it.
 
-    The URLs that etcd-dr prints for such folders contain only the location, without settings such as credentials.
+    This is necessary because the folder URLs that etcd-dr prints contain only the location and omit settings such as
+    credentials.
     """
     if (outer := section.split_cluster_folder()) is None:
         return section
@@ -288,9 +296,10 @@ def _inherit_settings(section: StoreSection, *, configured_stores: Sequence[Stor
 
 
 def _stripped_suffix_note(text: str, url: str) -> str:
-    """Return a note if stray characters were stripped from the end of a URL.
+    """Return a warning if whitespace or quotes were removed from the end of a store URL, or an empty string.
 
-    Older releases treated these characters as part of the prefix, so snapshots may be stored under that prefix.
+    Older releases treated these characters as part of the store prefix, so existing snapshots may be stored under a
+    prefix that includes them.
     """
     ending = "".join(text[len(text.rstrip(STRAY_CHARACTERS)) :].splitlines()).replace("\t", "")
     if not ending or "?" in url:

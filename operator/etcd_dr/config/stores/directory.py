@@ -21,9 +21,10 @@ class DirectorySection(StoreTypeSection):
 
     @classmethod
     def parse_url(cls, text: str) -> dict[str, object]:
-        """Return the `StoreSection` fields for a file URL.
+        """Parse a `file:` URL and return the corresponding `StoreSection` fields.
 
-        The literal path is tried before the percent-decoded path, because etcd-dr prints these URLs unescaped.
+        If the path exists exactly as written, it is not percent-decoded, because etcd-dr prints file URLs without
+        percent-encoding them.
         """
         rest = text.partition(":")[2].removeprefix("//").removeprefix("localhost")
         if rest.startswith("/") and exists(rest):

@@ -1,8 +1,9 @@
 """Settings for a store in an S3-compatible bucket.
 
-A URL accepts every scalar setting as a query parameter, as in `s3://bucket/prefix?region=eu-1&path_style=true`, so that
-users can follow any hint without a configuration file. Credentials in a URL are rejected, because every process on the
-machine can read a command line.
+Every scalar setting can also be specified as a URL query parameter, as in
+`s3://bucket/prefix?region=eu-1&path_style=true`. This lets users apply a setting that an error message suggests without
+creating a configuration file. Credentials in a URL are rejected, because command-line arguments are visible to every
+process on the machine.
 """
 
 from __future__ import annotations
@@ -29,9 +30,15 @@ _VIRTUAL_HOST = re.compile(
     r"|[a-z0-9.-]+\.(?:r2\.cloudflarestorage|digitaloceanspaces"
     r"|linodeobjects|vultrobjects|your-objectstorage|aliyuncs|myqcloud)\.com|(?:localhost|\d+(?:\.\d+){3})(?=[:/]|$))"
 )
-"""Matches virtual-hosted bucket addresses of known providers. On other hosts, the first label may not be a bucket."""
+"""Matches the virtual-hosted-style host names of known S3 providers, which start with the bucket name.
+
+Other host names are not matched, because their first DNS label is not necessarily a bucket name.
+"""
 _BUCKET = re.compile(r"(?:[\w-]*:)?[A-Za-z0-9._-]+|arn:(?![\w-]+:s3:::)[\w.:/-]+", re.ASCII)
-"""Matches bucket names, access point ARNs and Ceph RGW's `TENANT:BUCKET`. botocore does not accept bucket ARNs."""
+"""Matches bucket names, access point ARNs and Ceph RGW's `TENANT:BUCKET` form.
+
+Bucket ARNs are excluded because botocore does not accept them.
+"""
 
 
 class S3Section(StoreTypeSection):
@@ -99,9 +106,9 @@ class S3Section(StoreTypeSection):
     @model_validator(mode="before")
     @classmethod
     def _remove_bucket_from_endpoint(cls, settings: object) -> object:
-        """Remove the bucket name from the endpoint's path or host.
+        """Remove the bucket name from the path or host name of the endpoint URL.
 
-        Provider consoles often show URLs that include it.
+        The web consoles of S3 providers often show endpoint URLs that include the bucket name.
         """
         if not isinstance(settings, Mapping):
             return settings
@@ -222,7 +229,10 @@ class S3Section(StoreTypeSection):
 
 _URL_SETTINGS = tuple(name for name in S3Section.model_fields if name not in ("bucket", "tags"))
 _LOCATION_SETTINGS = ("endpoint", "region", "path_style", "ca_file")
-"""The settings that are needed to reach a bucket. Printed URLs of configured stores include only these."""
+"""The names of the settings that are needed to connect to a bucket.
+
+When etcd-dr prints the URL of a configured store, it includes only these settings.
+"""
 
 
 def _describe_unknown_parameters(names: Sequence[str]) -> str:

@@ -1,26 +1,29 @@
-"""The structure of the change log, and the lookup of restore points in it.
+"""Defines the structure of the change log and finds restore points in it.
 
-    <prefix>/v1/<cluster>/changes/<recording>/<first>-<last>-<since>-<until>
+The change log consists of recordings, and each recording consists of segments. A segment is stored under the key
+`<prefix>/v1/<cluster>/changes/<recording>/<first>-<last>-<since>-<until>`. It contains a signed JSON line followed by a
+payload that is compressed and encrypted like a snapshot. To decode the payload, run `tail -n +2 SEGMENT | age -d | zstd
+-d`.
 
 A recording is named after the snapshot that it starts from, so two replicas that start at the same time can safely
-write to the same recording. It consists of segments. Each segment is a signed JSON line followed by a payload that is
-compressed and encrypted like a snapshot (`tail -n +2 SEGMENT | age -d | zstd -d`).
+write to the same recording.
 
-A segment's name contains its revision and time ranges, so a listing (about 1,100 names per week) is enough to compute
-the coverage. Revisions are consecutive, so a missing segment is always detected. An empty segment, where `last` is
-`first` - 1, records that the cluster was idle.
+A segment's name contains its revision range and time range. The periods that the log covers can therefore be computed
+from the names alone, of which there are about 1,100 per week. Revisions are consecutive, so a missing segment is always
+detected. An empty segment, in which `last` equals `first - 1`, records that the cluster was idle.
 
-A span is a run of consecutive revisions within one recording:
+A span is a sequence of consecutive revisions within one recording. The following rules apply to spans:
 
-- Segments overlap if two replicas recorded the same changes or if segments were merged. The span uses the segment that
-  extends furthest.
-- If a recording starts at a time that an earlier recording already covers, the earlier clock was ahead. Its timestamps
-  after that time are ignored, but its revisions remain usable.
+- Segments overlap if two replicas recorded the same changes or if segments were merged. In that case, the span uses the
+  segment that extends furthest.
+- If a recording starts at a time that an earlier recording already covers, the earlier recording was made with a clock
+  that was ahead. Its overlapping timestamps are ignored, but its revisions remain usable.
 - If a snapshot does not match the log (`Manifest.changes`), the changes since the previous snapshot are never used.
 
-A restore point needs a base snapshot from the same history and every revision after it. The newest possible base is
-used, to minimize the changes to replay. A snapshot can contain writes made after its start time, so it is a valid base
-for a point in time only if all of its data was written by then.
+A restore point requires a base snapshot from the same cluster history, and every revision between that snapshot and the
+restore point. The newest suitable snapshot is used, so that as few changes as possible are replayed. A snapshot can
+contain writes that were made after its start time. It is therefore suitable only if all of its data was written by the
+requested time.
 """
 
 from __future__ import annotations
@@ -49,20 +52,27 @@ from etcd_dr.domain.text import format_prose_duration
 MAX_REVISION = (1 << 63) - 1
 MAX_HEADER_BYTES = 64 << 10
 MAX_PAYLOAD_BYTES = 256 << 20
-"""The largest payload that is read into memory, regardless of the size in the header.
+"""The maximum size of a segment payload to read into memory, even if its header declares a larger size.
 
-Segments normally have a few MiB. Only a single revision, such as the deletion of a million keys, can be much larger.
+A segment is normally a few MiB in size. It is much larger only if it contains one very large revision, such as the
+deletion of a million keys.
 """
 _NAME = re.compile(r"(\d{19})-(\d{19})-(\d{8}T\d{6}Z)-(\d{8}T\d{6}Z)", re.ASCII)
 MAX_ACTIVE_LOG_AGE = timedelta(minutes=3)
-"""If the log ends longer ago than this, recording has stopped or the segments cannot be stored."""
+"""The maximum time since the last segment for which the change log is still considered active.
+
+A longer delay means that recording has stopped or that new segments cannot be stored.
+"""
 _NEVER = datetime.max.replace(tzinfo=UTC)
 _NAME_TIME_RESOLUTION = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class SegmentName:
-    """The inclusive revision range and the time range of a segment. Names sort by revision."""
+    """The parsed name of a change log segment, which consists of an inclusive revision range and a time range.
+
+    Instances are ordered by revision.
+    """
 
     first: int
     last: int
@@ -160,10 +170,11 @@ class SegmentRecord(StoredRecord):
 
 @dataclass(frozen=True)
 class LogSpan:
-    """A run of consecutive revisions, represented by the fewest segments that contain all of them.
+    """A range of consecutive revisions in the change log, with the smallest set of segments that covers it.
 
-    If a snapshot invalidated part of the log, only the revisions above `after` and at most `up_to` are usable.
-    `idle_periods` maps a revision to the period after it in which nothing was written.
+    If part of the log is invalid because it did not match a snapshot, `after` (exclusive) and `up_to` (inclusive)
+    delimit the revisions that are still usable. `idle_periods` maps a revision to the period of inactivity that
+    followed it.
     """
 
     recording_id: SnapshotId
@@ -172,7 +183,10 @@ class LogSpan:
     up_to: int = MAX_REVISION
     idle_periods: Mapping[int, tuple[datetime, datetime]] = field(default_factory=dict, compare=False, repr=False)
     clock_corrected_at: datetime = _NEVER
-    """The time at which the recorder's clock was corrected, if it was ahead while this span was recorded."""
+    """The time at which the recorder's clock was corrected.
+
+    This field is set only if the clock was running ahead while this span was recorded.
+    """
 
     @cached_property
     def first(self) -> int:
@@ -188,7 +202,7 @@ class LogSpan:
 
     @cached_property
     def until(self) -> datetime:
-        """The time up to which the span contains every write."""
+        """The end of the period for which this span contains every write to the cluster."""
         if self.last == self.segments[-1].name.last:
             return min(self.segments[-1].name.until, self.clock_corrected_at)
         return min(self.segments[bisect_left(self._last_revisions, self.last + 1)].name.since, self.clock_corrected_at)
@@ -208,17 +222,19 @@ class LogSpan:
         return self.segments[bisect_left(self._last_revisions, revision)].name.until
 
     def written_by(self, snapshot: Snapshot) -> datetime:
-        """Return a time by which all data in a base snapshot had been written.
+        """Return an upper bound on the time of the last write that a snapshot contains.
 
-        A merged segment can cover minutes, so the snapshot's finish time may be a tighter bound than the end of the
-        segment.
+        The bound is the end time of the segment that contains the snapshot's revision, or the time at which the
+        snapshot finished, whichever is earlier. The finish time can be more precise, because a merged segment can cover
+        several minutes.
         """
         return max(min(self.received_by(revision_of(snapshot)), snapshot.summary.finished_at), self.since)
 
     def uncertain_period_at(self, timestamp: datetime) -> tuple[datetime, datetime] | None:
-        """Return the period around `timestamp` in which changes have no reliable times, or None if there is none.
+        """If `timestamp` is in a period whose changes have unreliable timestamps, return that period, or else None.
 
-        No revision is missing in such a period, but recording was interrupted or the clock was wrong.
+        Timestamps are unreliable if recording was interrupted or the clock was wrong. The log still contains every
+        revision from such a period.
         """
         if self.clock_corrected_at is not _NEVER:
             reliable_until = max(
@@ -246,7 +262,10 @@ class LogSpan:
         return sorted(bases, key=lambda snapshot: (revision_of(snapshot), snapshot.order))
 
     def _is_base(self, snapshot: Snapshot, origin: Snapshot | None) -> bool:
-        """`origin` is the snapshot that the recording started from, if it still exists."""
+        """Return whether the changes in this span can be replayed onto `snapshot`.
+
+        `origin` is the snapshot that the recording started from, or None if that snapshot no longer exists.
+        """
         if not self.first - 1 <= revision_of(snapshot) <= self.last or not is_usable_base(snapshot):
             return False
         if snapshot is origin:
@@ -274,7 +293,7 @@ class RecoveryWindow:
     last_revision: int
 
     def describe(self, *, now: datetime) -> str:
-        """Describe the window, such as "any point in time from 12 Dec 03:00 UTC until 8 s ago"."""
+        """Return a description such as "any point in time from 12 Dec 03:00 UTC until 8 s ago"."""
         ago = max(now - self.until, timedelta(0))
         until = (
             f"{ago.total_seconds():.0f} s ago" if ago < timedelta(minutes=1) else f"{format_prose_duration(ago)} ago"
@@ -310,7 +329,11 @@ class ChangeLog:
         return cls(_sort_spans(_mark_clock_corrections(_sort_spans(spans))))
 
     def is_recording(self, *, now: datetime) -> bool:
-        """Return whether changes are still being recorded. Even an idle cluster gets a new segment every minute."""
+        """Return whether changes are still being recorded, based on the age of the newest segment.
+
+        This also works for an idle cluster, because the recorder writes a segment every minute even if nothing has
+        changed.
+        """
         return self.newest is not None and now - max(span.until for span in self.spans) <= MAX_ACTIVE_LOG_AGE
 
     def without_mismatches(self, snapshots: Iterable[Snapshot]) -> ChangeLog:
@@ -353,7 +376,7 @@ class ChangeLog:
         return tuple(windows)
 
     def latest(self, snapshots: Sequence[Snapshot]) -> RestorePoint | None:
-        """Return the latest restore point, or None if the log offers nothing newer than the newest snapshot."""
+        """Return the latest restore point in the change log, or None if it is no newer than the newest snapshot."""
         for span in reversed(self.without_mismatches(snapshots).spans):
             if bases := span.bases(snapshots):
                 base = bases[-1]
@@ -383,7 +406,8 @@ class ChangeLog:
     ) -> RestorePoint | None:
         """Return the restore point for a revision, or None if the log does not cover that revision.
 
-        If several histories contain the revision, use the newest history that had reached it at the time `by`.
+        The same revision number can occur more than once, for example after a cluster was restored. The most recent
+        occurrence is used. If `by` is specified, occurrences after that time are ignored.
         """
         for span in reversed(self.without_mismatches(snapshots).spans):
             if span.first - 1 <= revision <= span.last and (by is None or span.received_by(revision) <= by):
@@ -396,7 +420,8 @@ class ChangeLog:
 def usable_bases(catalog: Catalog) -> tuple[Snapshot, ...]:
     """Return the snapshots that changes can be replayed onto, oldest first.
 
-    Do not pass the result to `ChangeLog`. It also needs damaged snapshots, because they can invalidate part of the log.
+    Do not pass the result to the methods of `ChangeLog`. Those methods also need the damaged snapshots, because a
+    damaged snapshot can still mark part of the log as invalid.
     """
     return tuple(snapshot for snapshot in catalog.snapshots if is_usable_base(snapshot))
 
@@ -423,7 +448,10 @@ def _mark_clock_corrections(spans: Sequence[LogSpan]) -> Iterator[LogSpan]:
 
 
 def _exclude_revisions(span: LogSpan, recording_id: str, after: int, up_to: int) -> Iterator[LogSpan]:
-    """Yield the parts of the span that remain after removing a recording's revisions in (`after`, `up_to`]."""
+    """Remove the revision range (`after`, `up_to`] from a span, and yield the remaining parts.
+
+    If the span does not belong to the recording `recording_id`, it is yielded unchanged.
+    """
     if str(span.recording_id) != recording_id or span.last <= after or up_to < span.first:
         yield span
         return
@@ -453,7 +481,10 @@ def _idle_periods(segments: Iterable[Segment]) -> dict[int, tuple[datetime, date
 
 
 def _split_into_runs(segments: Iterable[Segment]) -> list[tuple[Segment, ...]]:
-    """Split the sorted segments of one recording into gapless runs, using as few segments as possible."""
+    """Group the sorted segments of one recording into sequences that have no missing revisions.
+
+    If segments overlap, each sequence uses as few of them as possible.
+    """
     runs: list[list[Segment]] = []
     reached = (0, datetime.min.replace(tzinfo=UTC))  # The run's last revision and end time.
     best: Segment | None = None  # The possible next segment that extends furthest.
@@ -480,9 +511,11 @@ def _end_position(segment: Segment) -> tuple[int, datetime]:
 class RestorePoint:
     """The state of a cluster at a time or revision, defined by a base snapshot and the segments to replay.
 
-    If `revision` is None, the replay stops at the last change received by `at`. `uncertain_period` is set if `at` falls
-    into a period without reliable timestamps, caused by a recorder handover or a clock adjustment. No change from that
-    period is applied.
+    If `revision` is None, changes are replayed up to the time `at`.
+
+    The timestamps of changes can be unreliable if another process took over the recording or the clock was adjusted. If
+    `at` falls within such a period, `uncertain_period` contains the period, and the changes made during it are not
+    replayed.
     """
 
     snapshot: Snapshot

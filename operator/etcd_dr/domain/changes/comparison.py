@@ -13,14 +13,18 @@ from etcd_dr.domain.changes.payload import Ints, UInts, parse_payload
 
 Flags = NDArray[np.bool_]
 RecordHashes = tuple[UInts, UInts, Ints]
-"""A sorted batch of snapshot records: main revisions, `2 * sub + is_deletion`, and record hashes."""
+"""A sorted batch of records from a snapshot, stored as three parallel arrays.
+
+The arrays contain the main revisions, the values of `2 * sub_revision + is_deletion`, and the hashes of the records.
+"""
 POSITION_COLUMN = 0
 KEY_COLUMN = 1
 RECORD_COLUMN = 2
 _SUB_BITS = 39
-"""The number of low bits of a position that contain the sub-revision and the deletion flag.
+"""The number of bits that store the sub-revision and the deletion flag of a record.
 
-The high bits contain the main revision, relative to the start of the block.
+A record's position is packed into one integer, and these are its low bits. The high bits store the main revision,
+relative to the first revision of the `FingerprintBlock`.
 """
 _KEYS_PER_PARTITION = 1 << 20
 _MAX_DIFFERENCES = 3
@@ -28,11 +32,13 @@ _MAX_DIFFERENCES = 3
 
 @dataclass(frozen=True, slots=True)
 class FingerprintBlock:
-    """Fingerprints of the logged records in a range of complete revisions.
+    """Fingerprints of all change log records in a range of revisions.
 
-    Each row contains a record's position, the hash of its key and the hash of its bytes. A comparison therefore needs
-    neither the records nor a decryption key. Python's `hash` is a 64-bit SipHash with a per-process secret, so
-    collisions have a probability of 2^-64 and cannot be crafted by a client of the cluster.
+    Each row contains a record's position, the hash of its key and the hash of its contents. The log can therefore be
+    compared with a snapshot without reading or decrypting the logged records.
+
+    The hashes come from Python's `hash`, which is a 64-bit SipHash with a per-process secret. The probability of a
+    collision is 2^-64, and an etcd client cannot cause one deliberately.
     """
 
     first: int
@@ -54,7 +60,10 @@ class FingerprintBlock:
         return cls(first_revision, changes.next_revision - 1, rows)
 
     def mapped(self, memory: mmap.mmap) -> FingerprintBlock:
-        """Return an equivalent block backed by `memory`, which must already contain the rows."""
+        """Return an equivalent block that reads its rows from the memory map `memory`.
+
+        The caller must have already written this block's rows to `memory`.
+        """
         return FingerprintBlock(self.first, self.last, np.frombuffer(memory, dtype=np.int64).reshape(-1, 3))
 
 
@@ -70,8 +79,9 @@ def merge_blocks(blocks: Sequence[FingerprintBlock]) -> FingerprintBlock:
 class LogComparison:
     """The result of comparing the change log with a snapshot.
 
-    `differences` describes the first few mismatches. `is_complete` is true if records missing from the snapshot were
-    also checked, which is impossible if the cluster was compacted beyond the end of the log.
+    `differences` describes the first few mismatches. `is_complete` is true if the comparison also checked for records
+    that are in the log but not in the snapshot. That check is impossible if etcd was compacted at a revision after the
+    end of the log.
     """
 
     records: int
@@ -82,13 +92,14 @@ class LogComparison:
 def compare(
     blocks: Sequence[FingerprintBlock], stored: Iterable[RecordHashes], *, after: int, up_to: int, compact_revision: int
 ) -> LogComparison:
-    """Compare the log with a snapshot's records in the revision range (`after`, `up_to`], which the log must cover.
+    """Compare the change log with a snapshot's records in the revision range (`after`, `up_to`].
 
-    They match if both conditions hold (tested with etcd 3.4.23, 3.5.16 and 3.5.30):
+    The log must cover the entire range. The log and the snapshot match if both of these conditions hold (tested with
+    etcd 3.4.23, 3.5.16 and 3.5.30):
 
     - Every record in the snapshot is in the log, byte for byte.
-    - Every logged record that the snapshot lacks was compacted. Such a record is at or below the compact revision, and
-      is either a deletion or was superseded by that revision.
+    - Every record that is in the log but not in the snapshot was removed by compaction. Compaction removes deletions
+      and overwritten values, but only if the deletion or overwrite happened at or before `compact_revision`.
     """
     present_by_block = [np.zeros(len(block), dtype=np.bool_) for block in blocks]
     differences: list[str] = []
@@ -116,7 +127,11 @@ def compare(
 
 
 def _match_records(block: FingerprintBlock, present: Flags, records: RecordHashes, part: slice) -> Flags:
-    """Return whether the block has an identical copy of each record. Set `present` for every position that exists."""
+    """Return a boolean array that indicates which snapshot records have an identical record in `block`.
+
+    This function also updates `present` to mark each row of the block that has the same revision and sub-revision as a
+    snapshot record.
+    """
     main, marked_sub, digests = (column[part] for column in records)
     positions = (main - np.uint64(block.first)) << np.uint64(_SUB_BITS) | marked_sub
     wanted = positions.astype(np.int64)
@@ -154,9 +169,9 @@ def _find_missing(
 
 
 def _not_superseded(records: Sequence[tuple[Ints, Ints, Flags]]) -> list[Ints]:
-    """Return the revisions of missing records that are the latest version of their key.
+    """Return the revisions of records that are missing from the snapshot although they were not overwritten.
 
-    Keys are processed in partitions to limit memory use.
+    The records are partitioned by key and processed one partition at a time to limit memory use.
     """
     parts = 1 + sum(len(keys) for _, keys, _ in records) // _KEYS_PER_PARTITION
     mismatches = []

@@ -20,7 +20,11 @@ _RUNBOOK_HINT = f"To find the cause, see `{_RUNBOOK}`."
 
 
 def evaluate_change_log(status: ChangeLogStatus, *, newest_verified_at: datetime | None) -> Iterator[Finding]:
-    """Yield the findings about the change log. Recording cannot start without a verified snapshot."""
+    """Yield a finding for each problem with the change log.
+
+    If there is no verified snapshot yet, recording progress is not checked, because recording cannot start without such
+    a snapshot.
+    """
     if status.listing_failure is not None:
         summary = f"cannot list the change log, so its coverage is unknown: {status.listing_failure.message}"
         yield Finding(
@@ -69,7 +73,10 @@ def _check_progress(status: ChangeLogStatus, newest_verified_at: datetime) -> It
         next_step = failure.next_step or _RUNBOOK_HINT
         evidence["error_code"] = failure.code
     elif until is not None and status.is_ahead:
-        summary = f"cannot determine the coverage of the change log: it ends at {describe_future_time(until, now=status.observed_at)}"
+        summary = (
+            "cannot determine the coverage of the change log: it ends at "
+            f"{describe_future_time(until, now=status.observed_at)}"
+        )
         next_step = CHECK_CLOCKS_HINT
     elif not status.settings.is_enabled:
         if until is not None and is_old:
@@ -118,7 +125,10 @@ def _check_gaps(status: ChangeLogStatus) -> Iterator[Finding]:
             if gap is not None and gap.until is not None and abs(gap.until - end) < _RECENT_GAP_AGE
             else ""
         )
-        summary = f"the change log has a gap from {format_timestamp(start)} to {format_timestamp(end)} ({format_prose_duration(end - start)}){reason}"
+        summary = (
+            f"the change log has a gap from {format_timestamp(start)} to {format_timestamp(end)} "
+            f"({format_prose_duration(end - start)}){reason}"
+        )
         next_step = hint(
             "Recording has resumed from a new snapshot. Within the gap, you can restore only from snapshots. List "
             "the snapshots:",
@@ -160,7 +170,8 @@ def _check_buffer(status: ChangeLogStatus) -> Iterator[Finding]:
         yield Finding(
             "changes.waiting",
             Severity.WARNING,
-            f"{format_size(waiting)} of changes are buffered on disk (limit: {format_size(limit)}). If the buffer fills up, the "
+            f"{format_size(waiting)} of changes are buffered on disk (limit: {format_size(limit)}). If the buffer "
+            "fills up, the "
             "changes are discarded and recording restarts from a new snapshot",
             hint(
                 "To buffer more changes, increase changes.max_waiting_bytes. Check why the store is unavailable:",

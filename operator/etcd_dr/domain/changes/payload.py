@@ -44,7 +44,7 @@ _RECORD_TAG = 0x12
 _FIXED_FIELD_BYTES = {1: 8, 5: 4}  # By protobuf wire type.
 _MAX_TIMESTAMP_MS = 253_402_300_799_999  # The end of the year 9999.
 _BATCH_BYTES = 1 << 20
-"""The payload is scanned and validated in batches of this size, which bounds memory use on invalid input."""
+"""The number of payload bytes to scan and validate at a time. This limits memory use if input is invalid."""
 
 Ints = NDArray[np.int64]
 UInts = NDArray[np.uint64]
@@ -53,7 +53,8 @@ UInts = NDArray[np.uint64]
 class ChangeEvent(NamedTuple):
     """A put or delete event.
 
-    `record` is the `mvccpb.KeyValue` as etcd stores it, and `at` is the time at which the recorder received it.
+    `record` is the `mvccpb.KeyValue` message as etcd stores it. `at` is the time at which the recorder received the
+    event.
     """
 
     revision: int
@@ -70,11 +71,12 @@ def revision_key(main: int, marked_sub: int = 0) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class ChangeBatch:
-    """The changes in a payload, in columnar form.
+    """The changes in a segment payload, stored as parallel arrays with one row per change.
 
-    Change `i` has the record `payload[start[i]:end[i]]` and the key `revision_key(main[i], marked_sub[i])`. Each entry
-    of `times` gives the receive time from that row onward. `leases` maps lease IDs to granted TTLs in seconds.
-    `next_revision` is the first revision after the payload.
+    The record of change `i` is `payload[start[i]:end[i]]`, and its database key is `revision_key(main[i],
+    marked_sub[i])`. Each entry in `times` specifies a row and the time at which the changes starting at that row were
+    received. `leases` maps lease IDs to granted TTLs in seconds. `next_revision` is the revision that follows the last
+    revision in the payload.
     """
 
     payload: bytes
@@ -110,7 +112,7 @@ class ChangeBatch:
 
     @property
     def pieces(self) -> Iterator[bytes]:
-        """The revision keys and records in alternating order, as they are laid out in a database page."""
+        """An iterator over each change's revision key followed by its record, as laid out in a database page."""
         revision_keys = map(revision_key, self.main.tolist(), self.marked_sub.tolist())
         return (piece for pair in zip(revision_keys, self.records, strict=True) for piece in pair)
 
@@ -151,9 +153,9 @@ class ChangeBatch:
 
 
 def parse_payload(payload: bytes, revision: int) -> ChangeBatch:
-    """Parse an untrusted payload that starts at `revision`, in bounded memory and without copying records.
+    """Parse an untrusted segment payload whose first revision is `revision`.
 
-    Raises Malformed if it is invalid.
+    Parsing uses a bounded amount of memory and does not copy the records. Raises Malformed if the payload is invalid.
     """
     scanner = _PayloadScanner(payload)
     parts: list[tuple[Ints, Ints, Ints]] = []
@@ -178,7 +180,7 @@ class _PayloadScanner:
         self.times: list[tuple[int, datetime]] = []
         self.leases: dict[int, int] = {}
         self.groups: list[tuple[int, int]] = []
-        """The first row and the number of events of each revision that has several events."""
+        """A (first row, event count) pair for each revision that contains more than one event."""
 
     def scan_events(self) -> tuple[Ints, Ints]:
         payload = self._payload
@@ -270,9 +272,10 @@ def _locate_records(payload: bytes, event_start: Ints, end: Ints) -> tuple[Ints,
 
 
 def _decode_lengths(image: NDArray[np.uint8], at: Ints) -> tuple[Ints, Ints, NDArray[np.bool_]]:
-    """Decode the one-byte and two-byte length prefixes at the given offsets.
+    """Decode the one-byte and two-byte varint length prefixes at the given offsets.
 
-    Returns the content offsets, the lengths, and flags for the rare longer prefixes, which the caller must decode.
+    Returns three arrays: the offsets at which the contents start, the decoded lengths, and a mask of the prefixes that
+    are longer than two bytes. Such prefixes are rare, and the caller must decode them separately.
     """
     low, high = (image[np.minimum(at + offset, len(image) - 1)].astype(np.int64) for offset in (0, 1))
     is_long = low >= 0x80
@@ -316,7 +319,7 @@ def _assign_revisions(count: int, revision: int, groups: list[tuple[int, int]]) 
 
 
 class PayloadWriter:
-    """Builds a segment payload from complete revisions."""
+    """Builds the payload of a change log segment, one complete revision at a time."""
 
     def __init__(self) -> None:
         self.changes = 0

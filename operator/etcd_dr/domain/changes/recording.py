@@ -1,9 +1,11 @@
 """The status of change recording and the resulting point-in-time recovery windows.
 
-Only the recorder always knows where the log ends. Other processes rely on their last read of the store. An idle cluster
-extends the log once a minute, so an age of up to one minute does not indicate a delay.
+Only the process that records changes always knows the current end of the change log. Other processes use the state that
+they last read from the store. While a cluster is idle, the recorder writes a segment only once a minute, so a log that
+is up to one minute old is not considered delayed.
 
-All windows come from `ChangeLog.recovery_windows`, so that listings, the status page, metrics and health rules agree.
+All recovery windows are computed by `ChangeLog.recovery_windows`, so that command output, the status page, metrics and
+health checks report the same values.
 """
 
 from __future__ import annotations
@@ -45,9 +47,9 @@ class RecordingState:
     """The in-memory state of the replica that records changes."""
 
     covered_until: datetime | None = None
-    """The time up to which all writes are in the store, or None if nothing has been stored yet."""
+    """The time up to which all changes have been uploaded to the store, or None before the first upload."""
     revision: int = 0
-    """The last revision in the store."""
+    """The last revision that was uploaded to the store."""
     waiting_bytes: int = 0
     """The size of the changes that are buffered on the local disk."""
     failure: Failure | None = None
@@ -66,9 +68,10 @@ class RecordingGap:
 
 @dataclass(frozen=True, slots=True)
 class RecordedEnd:
-    """The last recorded revision, with the data needed to check that a cluster still has the same history.
+    """The last revision in the change log, with data to check that the cluster has not diverged from the log.
 
-    `raft_term` and `raft_index` are lower bounds on a member's progress. See `SegmentRecord` for `last_change`.
+    If the cluster has not diverged, its Raft term and index are at least `raft_term` and `raft_index`. `last_change` is
+    a fingerprint of the last revision (see `SegmentRecord`).
     """
 
     revision: int
@@ -79,11 +82,14 @@ class RecordedEnd:
 
 
 def fingerprint_revision(events: Sequence[bytes]) -> str | None:
-    """Return a fingerprint that distinguishes a revision from the same revision number in another history.
+    """Return a fingerprint of the events in one revision, or None if all of the events are deletions.
 
-    Deletions are skipped, because compaction removes them even at the compact revision. The result is None if all
-    events are deletions. The fingerprint is stored unencrypted, so it uses no values and only one byte of each key's
-    digest.
+    The fingerprint is used to detect that a revision number now refers to different changes, for example after a
+    restore. Deletions are excluded, because etcd removes them during compaction even if they are at the compact
+    revision itself.
+
+    Because the fingerprint is stored unencrypted, it does not depend on the values of the etcd keys, and it uses only
+    one byte of each key's digest.
     """
     digest = hashlib.sha256()
     has_put = False
@@ -132,9 +138,10 @@ def _with_progress(log: ChangeLog, snapshots: Sequence[Snapshot], recording: Rec
 
 @dataclass(frozen=True, slots=True)
 class ComparedSnapshot:
-    """The change log coverage that a snapshot confirmed. It stays valid after the snapshot and the log are deleted.
+    """The result of comparing one snapshot with the change log.
 
-    `recorded_after` is the revision from which the log matched the snapshot, or None if no match was recorded.
+    The result remains valid after the snapshot and the log are deleted. `recorded_after` is the revision from which the
+    log matched the snapshot, or None if no match was recorded.
     """
 
     taken_at: datetime
@@ -143,7 +150,10 @@ class ComparedSnapshot:
 
 
 def confirmed_periods(snapshots: Iterable[ComparedSnapshot]) -> tuple[tuple[datetime, datetime], ...]:
-    """Return the periods in which snapshot comparisons confirmed a gapless change log, oldest first."""
+    """Return the periods for which the change log is known to have been complete, oldest first.
+
+    The periods are derived from the results of comparing the log with snapshots.
+    """
     in_order = sorted(snapshots, key=lambda snapshot: snapshot.taken_at)
     periods = list[tuple[datetime, datetime]]()
     for index, snapshot in enumerate(in_order):
@@ -173,7 +183,10 @@ class RecordingSettings:
 
     @property
     def late_after(self) -> timedelta:
-        """The upload delay beyond which a period counts as not recorded."""
+        """The maximum acceptable delay in uploading changes.
+
+        If changes are uploaded later than this, the affected period is treated as not recorded.
+        """
         return max(2 * self.interval, _MIN_LATE_DELAY)
 
 
@@ -190,15 +203,22 @@ class ChangeLogStatus:
     confirmed_periods: tuple[tuple[datetime, datetime], ...] = ()
     late: tuple[LatePeriod, ...] = ()
     pruned_period: tuple[datetime, datetime] | None = None
-    """A period that the log may have covered before retention removed its segments."""
+    """A period that the change log may have covered before its old segments expired and were deleted."""
     retained: RetainedLog | None = None
     """The stored log and its retention period, or None if recording is disabled or the log is unknown."""
     listing_failure: Failure | None = None
-    """The error from the last attempt to list the log. If it is set, the coverage is out of date."""
+    """The error from the last attempt to list the change log segments, or None if the attempt succeeded.
+
+    If this field is set, the reported recovery windows are out of date.
+    """
 
     @property
     def recorded(self) -> list[tuple[datetime, datetime]]:
-        """The periods in which changes reached the store promptly, even if they were since pruned. They may overlap."""
+        """The periods during which changes were recorded and uploaded to the store on time.
+
+        The periods may overlap. A period is included even if its changes have since been deleted by the retention
+        policy.
+        """
         recorded = [*((window.since, window.until) for window in self.windows), *self.confirmed_periods]
         for late in self.late:
             parts = [((start, min(end, late.since)), (max(start, late.until), end)) for start, end in recorded]
@@ -228,7 +248,10 @@ class ChangeLogStatus:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether the log ends in the future, which means that a clock is wrong and the log's age is unknown."""
+        """Whether the last timestamp in the change log is in the future.
+
+        In that case, a clock is wrong and the age of the log cannot be determined.
+        """
         return self.covered_until is not None and is_in_future(self.covered_until, now=self.observed_at)
 
     @property
@@ -238,7 +261,10 @@ class ChangeLogStatus:
 
     @property
     def is_receiving(self) -> bool:
-        """Whether this process is receiving changes, even if a store outage forces it to buffer them on disk."""
+        """Whether this process is receiving changes from etcd.
+
+        This is also true while the store is unavailable and the changes are being buffered on disk.
+        """
         is_started = self.recording is not None and self.recording.recording_id is not None
         return is_started and (self.failure is None or is_store_failure(self.failure))
 
@@ -253,7 +279,11 @@ class ChangeLogStatus:
 
     @property
     def idle_allowance(self) -> timedelta:
-        """The additional log age to tolerate, because in the store an idle cluster looks like a stopped recorder."""
+        """The extra time to allow before the change log is considered out of date.
+
+        While the cluster is idle, segments are written less often. Until the next segment is due, a process that only
+        reads the store cannot distinguish an idle cluster from a stopped recorder.
+        """
         return IDLE_SEGMENT_INTERVAL if self.recording is None and self.is_active else timedelta(0)
 
 
@@ -270,8 +300,9 @@ def change_log_status(
 ) -> ChangeLogStatus | None:
     """Return the status of the change log, or None if changes were never recorded.
 
-    `observed_at` is when the store was read. `recording` is the progress of this process since then, and
-    `leader_recording` is the progress that another replica has published.
+    `observed_at` is the time at which the log was read from the store. If this process records changes, `recording` is
+    its current state, which may be newer than `log`. If another replica records changes, `leader_recording` is the
+    state that the other replica has published.
     """
     if catalog is None or observed_at is None:
         return None
@@ -303,7 +334,7 @@ def compared_snapshot(snapshot: Snapshot) -> ComparedSnapshot:
 
 
 def _pruned_period(snapshots: Sequence[Snapshot], *, kept_since: datetime) -> tuple[datetime, datetime] | None:
-    """Return the period that may have been recorded but is older than the log's retention period."""
+    """Return the period whose changes may have been recorded but have since expired, or None."""
     first = next((index for index, snapshot in enumerate(snapshots) if snapshot.summary.changes is not None), None)
     if first is None:
         return None

@@ -1,19 +1,22 @@
-"""Retention of the change log and its base snapshots.
+"""Retention of the change log and of the base snapshots that its changes are replayed onto.
 
-The retention period (`keep`) counts back from the newest verified snapshot. Nothing expires if backups stop or the
-local clock is wrong.
+The retention period (`keep`) is measured backward from the newest verified snapshot, not from the current time. This
+prevents data from expiring if backups stop or the local clock is wrong.
 
-To preserve every restore point in that period, these snapshots are kept for each span of the log:
+To preserve every restore point in that period, the following snapshots are kept for each span of the log:
 
-- The base of the oldest retained changes. This is the newest snapshot before the period, or else the span's oldest
-  snapshot.
+- The base snapshot of the oldest retained changes. This is the newest snapshot taken before the retention period or, if
+  there is no such snapshot, the oldest snapshot in the span.
 - The newest snapshot of each day, as with `keep_daily`, so that a restore replays at most about a day of changes.
 
-These segments are removed, oldest first:
+The following segments are removed, oldest first:
 
-- Segments that precede the first retained base. Pinned and long-term snapshots therefore do not retain any changes.
-- Segments without a base. They get a grace period of one day, because another replica may still be uploading the base.
-- Segments contained in another segment, because they were merged or recorded by two replicas (`redundant_segments`).
+- Segments that precede the first base snapshot described above. They are removed even if an older snapshot is pinned or
+  kept for the long term.
+- Segments that have no base snapshot. They are removed only after one day, because another replica may still be
+  uploading the snapshot.
+- Segments whose changes are all contained in another segment (`redundant_segments`). This happens if segments were
+  merged or if two replicas recorded the same changes.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ class SegmentRemoval:
 def bases_to_keep(
     retained: RetainedLog, snapshots: Sequence[Snapshot], *, time_zone: tzinfo = UTC
 ) -> Mapping[str, str]:
-    """Map the ID of each snapshot that the change log needs to a human-readable reason.
+    """Return the IDs of the snapshots that the change log depends on, each with the reason for keeping it.
 
     `snapshots` must contain all snapshots, oldest first.
     """
@@ -83,10 +86,10 @@ def bases_to_keep(
 def removable_segments(
     segments: Iterable[Segment], snapshots: Sequence[Snapshot], *, keep: timedelta, uncertain_ids: Collection[str] = ()
 ) -> tuple[SegmentRemoval, ...]:
-    """Return the segments that can be removed.
+    """Return the change log segments that have expired or no longer have a base snapshot.
 
-    `snapshots` are the usable snapshots that retention keeps, oldest first. `uncertain_ids` identifies other snapshots
-    whose state is unknown and that may still be a base.
+    `snapshots` contains the usable snapshots that the retention policy keeps, oldest first. `uncertain_ids` contains
+    the IDs of snapshots whose state is unknown. Unexpired segments that may depend on one of those snapshots are kept.
     """
     newest = newest_good(snapshots)
     if newest is None:
@@ -165,7 +168,11 @@ def _contains(outer: SegmentName, inner: SegmentName) -> bool:
 
 
 def _mismatched_snapshots(retained: RetainedLog, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot]:
-    """Yield the snapshots that mark part of the log as invalid. Deleting them would make that part look valid again."""
+    """Yield the snapshots whose data did not match the change log.
+
+    These snapshots must be kept, because their manifests record which part of the log is invalid. If they were deleted,
+    that part would appear to be valid again.
+    """
     last_revisions = {str(span.recording_id): span.last for span in retained.log.spans}
     for snapshot in snapshots:
         comparison = snapshot.summary.changes
@@ -178,7 +185,10 @@ def _mismatched_snapshots(retained: RetainedLog, snapshots: Sequence[Snapshot]) 
 
 
 def _first_base(span: LogSpan, bases: Sequence[Snapshot], since: datetime) -> Snapshot | None:
-    """Return the base snapshot needed to replay the span from `since`. `bases` must be sorted by revision."""
+    """Return the snapshot that is needed to replay a span's changes from the time `since` onward, or None.
+
+    `bases` contains the candidate snapshots and must be sorted by revision.
+    """
     candidates = [snapshot for snapshot in bases if revision_of(snapshot) < span.last or snapshot.taken_at < span.until]
     before = [snapshot for snapshot in candidates if span.received_by(revision_of(snapshot)) <= since]
     if not before:

@@ -1,10 +1,11 @@
 """Resolves a time or revision to a restore point.
 
-If the change log does not cover the request, the closest earlier state is used, and a note explains the difference. A
-later state is never used. Without a change log, `domain/snapshots/selection.py` selects a snapshot.
+If the change log does not cover the requested time or revision, the closest earlier restore point is selected, and the
+result includes a note that explains the difference. A later restore point is never selected. If there is no change log,
+`domain/snapshots/selection.py` selects a snapshot instead.
 
-Changes are never replayed onto a damaged or untrusted snapshot. An imported snapshot can be a base if a recording
-started from it.
+Changes are never replayed onto a damaged or untrusted snapshot. They can be replayed onto an imported snapshot if the
+recording started from that snapshot.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from etcd_dr.hints import hint
 
 @dataclass(frozen=True, slots=True)
 class RestorePointSelection:
-    """The selected restore point, with a note about any deviation from the request."""
+    """The selected restore point, with a note for the user if it differs from the requested time or revision."""
 
     restore_point: RestorePoint
     is_exact: bool = True
@@ -47,8 +48,8 @@ def select_restore_point(
 ) -> RestorePointSelection:
     """Return the restore point that matches the selector.
 
-    See `select` for `uses_content` and the errors. If there is a change log, this function also raises UsageError for a
-    time after `now`.
+    The `select` function documents `uses_content` and the exceptions that can be raised. In addition, this function
+    raises UsageError if a change log exists and the requested time is later than `now`.
     """
     if not log.spans or not isinstance(selector, AtTime | AtRevision):
         return _snapshot_only(select(catalog, selector, uses_content=uses_content))
@@ -56,9 +57,11 @@ def select_restore_point(
 
 
 def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> RevisionHistory | None:
-    """Return the history that contains the revision, or None if there is none or the selector has a time.
+    """Return the revision history that contains the requested revision.
 
-    Raises RevisionAmbiguous if several histories contain the revision.
+    A cluster can have several histories, because revision numbers can repeat after a restore. Returns None if no
+    history contains the revision or if the selector also specifies a time. Raises RevisionAmbiguous if more than one
+    history contains the revision.
     """
     if selector.by is not None:
         return None
@@ -151,11 +154,15 @@ class _RestorePointResolver:
             )
 
     def _clock_warnings(self) -> Iterator[str]:
-        """Yield a warning if the local clock appears to be slow, which would shift relative times such as `10m`."""
+        """Yield a warning if the local clock appears to be behind.
+
+        With such a clock, a relative time such as `10m` would select an earlier restore point than the user intended.
+        """
         end = max(span.until for span in self.log.spans)
         if self.now is not None and is_in_future(end, now=self.now):
             yield (
-                f"the change log ends at {format_rfc3339(end)}, which is {format_prose_duration(end - self.now)} ahead of "
+                f"the change log ends at {format_rfc3339(end)}, which is {format_prose_duration(end - self.now)} "
+                "ahead of "
                 "this machine's clock. If the clock is wrong, specify an absolute date and time"
             )
 
@@ -225,9 +232,10 @@ class _RestorePointResolver:
 
 @dataclass(frozen=True, slots=True)
 class DrillRestorePoint:
-    """A restore point to test in a drill.
+    """A restore point to test in a recovery drill.
 
-    If there is a later snapshot, the drill also replays the log up to it and compares the hashes to verify the log.
+    If a snapshot was taken after the restore point, the drill also uses that snapshot to verify the change log. It
+    replays the log up to the snapshot's revision and compares the hash of the result with the hash of the snapshot.
     """
 
     restore_point: RestorePoint
@@ -248,7 +256,11 @@ class DrillRestorePoint:
 
 
 def pick_random_restore_point(catalog: Catalog, log: ChangeLog, rng: random.Random) -> DrillRestorePoint | None:
-    """Pick a random restore point between the last two verified snapshots, or after the only one."""
+    """Pick a random restore point between the last two verified snapshots.
+
+    If there is only one verified snapshot, pick a point after that snapshot. Returns None if the change log contains no
+    suitable restore point.
+    """
     newest = catalog.newest_verified
     snapshots = catalog.snapshots
     for span in reversed(log.without_mismatches(snapshots).spans):

@@ -1,8 +1,8 @@
 """Decides which files in an external backup location are backups.
 
-A file that contains an etcd database is always a backup. Any other file, such as an empty file, is either a failed
-backup or unrelated, depending on its name. The more the content resembles the output of a failed job, the weaker the
-required name match is (`_REQUIRED_MATCH`).
+A file that contains an etcd database is always a backup. Any other file is classified by its name as either a failed
+backup or an unrelated file. `_REQUIRED_MATCH` defines how closely the name must resemble a backup name for each type of
+content. If the content is typical of a failed backup job, such as an empty file, a weaker resemblance is enough.
 """
 
 from __future__ import annotations
@@ -121,7 +121,10 @@ def skip_reason(name: str, content: BackupContent) -> str:
 
 
 class BackupClassifier:
-    """Classifies the files of one location, given the names of its files that contain an etcd database."""
+    """Decides which files in a backup location are backups.
+
+    The classifier compares each file name with the names of the files that are known to contain an etcd database.
+    """
 
     def __init__(self, database_names: Iterable[str]) -> None:
         self._series: set[str] = set()

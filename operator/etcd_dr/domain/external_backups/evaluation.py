@@ -48,16 +48,17 @@ _NEXT_STEPS = {
     ),
 }
 _FAULTS_WITH_DETAILS = ("EMPTY", "DAMAGED", "NO DATABASE", "NOT READ")
-"""Faults whose hint also refers to the list of files."""
+"""The kinds of file problems for which the hint also directs the user to the list of backup files."""
 _TOKEN_FILE = "/var/lib/rancher/{k3s,rke2}/server/token"  # noqa: S105 - a path, not a secret
 
 
 def evaluate_external_files(
     ledger: ExternalBackupLedger, *, last_good_at: datetime | None, are_files_listed: bool = False
 ) -> Iterator[Finding]:
-    """Yield findings about unusable files, mixed clusters and the server token.
+    """Yield a finding for each problem with the external backup files.
 
-    Set `are_files_listed` if the output already lists each file.
+    The findings cover unusable files, backups of different clusters in the same location, and problems with the k3s or
+    RKE2 server token. Set `are_files_listed` to true if the command's output already lists each file.
     """
     list_hint = "" if are_files_listed else _LIST_FILES_HINT
     newer = ledger.failed_since(last_good_at)
@@ -252,10 +253,10 @@ class ExternalBackupEvaluation:
         unsettled_count: int = 0,
         failed_drill: Verification | None = None,
     ) -> ExternalBackupEvaluation:
-        """Evaluate a scan.
+        """Evaluate the results of scanning external backups, and return a summary and the findings.
 
-        `interval` is the expected time between backups, and `limit` is the read limit. `unsettled_count` counts the
-        files that may be incomplete.
+        `interval` is the expected time between backups. `limit` is the maximum number of files that the scan reads.
+        `unsettled_count` is the number of files that may not be completely written yet.
         """
         good = catalog.newest_verified
         if good is None:
@@ -289,7 +290,8 @@ def _explain_no_good_backup(ledger: ExternalBackupLedger, *, limit: int, unsettl
         return
     if unsettled_count and not checked:
         summary = (
-            f"no backups found yet: skipped {format_count(unsettled_count, 'file')} modified within the last minute (possibly "
+            f"no backups found yet: skipped {format_count(unsettled_count, 'file')} modified within the last minute "
+            "(possibly "
             "incomplete)"
         )
         yield Finding(
@@ -338,7 +340,8 @@ def _evaluate_age(
     written_at = good.restorable_since
     if written_at - good.taken_at > timedelta(days=1):
         next_step = (
-            f"The file was written {format_rough_duration(now - written_at)} ago. It may be a copy of an older backup, or the backup "
+            f"The file was written {format_rough_duration(now - written_at)} ago. It may be a copy of an older "
+            "backup, or the backup "
             f"host's clock may be wrong. {next_step}"
         )
     if interval is None and evaluation.age is not None:

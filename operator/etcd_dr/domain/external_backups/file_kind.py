@@ -1,8 +1,10 @@
 """Detects the format of a backup file from its size and its first and last bytes, regardless of its name.
 
-A file is an etcd database, a layer such as compression that the caller must remove before trying again, or unusable. As
-in etcdutl, a database has a trailing checksum if its size is 32 bytes more than a multiple of 512 (v3_snapshot.go,
-hasChecksum). Otherwise, its size must be a multiple of the page size.
+Each file is classified as an etcd database, a wrapper format such as gzip, or an unusable file. For a wrapper format (a
+"layer"), the caller must unpack the file and run the detection again.
+
+As in etcdutl, a database is assumed to have a trailing checksum if its size is 32 bytes more than a multiple of 512
+(see `hasChecksum` in v3_snapshot.go). If a database has no checksum, its size must be a multiple of the page size.
 """
 
 from __future__ import annotations
@@ -22,7 +24,10 @@ if TYPE_CHECKING:  # padding.py loads pydantic, which `snapshot status FILE` mus
     from etcd_dr.domain.external_backups.padding import PaddingWarning
 
 HEAD_BYTES = 128 << 10
-"""Enough for both meta pages at the largest page size that bbolt files have in practice (64 KiB)."""
+"""The number of bytes to read from the start of a file to detect its format.
+
+This size covers both bbolt meta pages at the largest page size that is used in practice (64 KiB).
+"""
 TAIL_BYTES = 64 << 10
 _SECTOR_BYTES = 512
 _META_PREFIX = struct.pack("<II", META_MAGIC, 2)  # magic and version, bbolt's db.go
@@ -96,7 +101,8 @@ class BackupContent(StrEnum):
 class FileKind:
     """The detected format of a file.
 
-    For a FRAMED file, the payload is `data[start:end]`.
+    If the format is FRAMED, the backup is embedded in other data, and `start` and `end` are its byte offsets in the
+    file.
     """
 
     format: FileFormat
@@ -183,7 +189,10 @@ def _end_of_part(boundary: bytes | None, tail: bytes, size_bytes: int) -> int | 
 
 
 def _detect_database_after_text(head: bytes) -> FileKind | None:
-    """Detect a database that is preceded by other output, as after `kubectl exec … 2>&1 > FILE`."""
+    """Detect a database file that has unrelated text before its first page.
+
+    Such a file can be produced by a command like `kubectl exec … 2>&1 > FILE`.
+    """
     start = head.find(_FIRST_PAGE_HEADER + _META_PREFIX)
     return _framed(start) if start > 0 else None
 
@@ -191,14 +200,18 @@ def _detect_database_after_text(head: bytes) -> FileKind | None:
 def _has_converted_line_endings(head: bytes) -> bool:
     """Return whether a terminal or an FTP transfer has converted every LF in binary data to CRLF.
 
-    With four line feeds in random data, the probability of a false positive is 1 in 2^32.
+    The check requires at least four line feeds, so the probability of a false positive on random data is at most 1 in
+    2^32.
     """
     line_feeds = head.count(b"\n")
     return b"\0" in head and line_feeds >= _MIN_LINE_FEEDS and head.count(b"\r\n") == line_feeds
 
 
 def _is_reencoded(head: bytes) -> bool:
-    """Return whether binary data was re-encoded as UTF-16 or UTF-8. Real text contains no NUL characters."""
+    """Return whether binary data was mistakenly converted to UTF-16 or UTF-8 text.
+
+    Such data is recognized by its NUL characters, which do not occur in real text.
+    """
     if head.startswith((b"\xff\xfe", b"\xfe\xff")):
         return b"\0\0" in head
     try:
@@ -231,7 +244,10 @@ def _detect_database(head: bytes, size_bytes: int) -> FileKind | None:
 
 
 def _page_size(head: bytes) -> int | None:
-    """Like bbolt (db.go), fall back to the second meta page if the first is damaged."""
+    """Return the page size of a bbolt database, or None if `head` contains no meta page.
+
+    If the first meta page is damaged, the size is read from the second meta page, as bbolt does (db.go).
+    """
     if head[_META_OFFSET : _META_OFFSET + 8] == _META_PREFIX and len(head) >= _META_OFFSET + 12:
         (page_size,) = struct.unpack_from("<I", head, _META_OFFSET + 8)
         return page_size if page_size in PAGE_SIZES else 4096
@@ -406,7 +422,10 @@ def _detect_text(head: bytes) -> FileKind | None:
 
 @dataclass(frozen=True, slots=True)
 class InspectedFile:
-    """The format of a backup file and the result of examining its database. `layers` is ordered outermost first."""
+    """The format of a backup file and the result of examining the database in it.
+
+    `layers` lists the file's encodings, such as compression and encryption, from outermost to innermost.
+    """
 
     path: Path
     kind: FileKind

@@ -1,22 +1,23 @@
 """Determines when an imported snapshot was taken, which affects retention and the choice of `latest`.
 
-The sources are, in order of preference:
+The time is taken from the first of these sources that is available:
 
 1. The time that the user specified.
 2. An exact time in the file name.
-3. The newest Lease or Event in a Kubernetes database.
-4. An inexact time in the file or folder name, such as a time without a zone.
-5. The file's modification time, with a warning.
+3. The timestamp of the newest Lease or Event in a Kubernetes database.
+4. An inexact time in the file or folder name, such as a time without a time zone.
+5. The file's modification time. Using this source produces a warning.
 
-An old backup that was copied today must not become the newest snapshot. Sources 4 and 5 are therefore checked against
-the revisions of existing snapshots, which only increase. If a time zone or a missing time of day explains a conflict,
-the import is dated just before the conflicting snapshot. Otherwise, a conflicting date, folder time or modification
-time is rejected, and the user must specify the time.
+An old backup that was copied today must not become the newest snapshot. Because etcd revisions only increase, a time
+from source 4 or 5 is checked against the times and revisions of the existing snapshots. If a conflict could be caused
+by an unknown time zone or a missing time of day, the imported snapshot is dated just before the conflicting snapshot.
+If the conflict cannot be explained in this way, and the time comes from a date, a folder name or the modification time,
+the import fails and the user must specify the time.
 
-The modification time must also match any partial date in the name, such as `2024-01`. If nothing contradicts it, it is
-accepted, so that a script can import `backup.db` every night.
+The modification time must also match any partial date in the file name, such as `2024-01`. A modification time that
+passes these checks is accepted, so that a script can import `backup.db` every night.
 
-The result is never in the future. A time in the name is ignored if it is more than about a day ahead.
+The result is never in the future. A time in the file name is ignored if it is more than about a day in the future.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ from etcd_dr.hints import ShellCommand, hint
 
 @dataclass(frozen=True, slots=True)
 class ImportedTime:
-    """The time assigned to an imported snapshot. `origin` is `option`, `name`, `database`, `file` or `present`."""
+    """The time assigned to an imported snapshot.
+
+    `origin` identifies the source of the time: `option`, `name`, `database`, `file` or `present` (the current time).
+    """
 
     taken_at: datetime
     origin: str
@@ -57,9 +61,10 @@ def check_taken_at(taken_at: datetime | None, *, now: datetime) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ImportTimeEvidence:
-    """Evidence for when a snapshot was taken.
+    """The information that is used to determine when an imported snapshot was taken.
 
-    `option` is the user's value, and `database` is the time of the newest Lease or Event.
+    `option` is the time that the user specified. `database` is the timestamp of the newest Kubernetes Lease or Event in
+    the snapshot.
     """
 
     option: datetime | None
@@ -70,9 +75,10 @@ class ImportTimeEvidence:
 
 
 def determine_imported_time(evidence: ImportTimeEvidence, catalog: Catalog, *, now: datetime) -> ImportedTime:
-    """Raises TimeUnknown if the evidence is insufficient or conflicting.
+    """Determine when an imported snapshot was taken.
 
-    The caller must add the subject and next step.
+    Raises TimeUnknown if the evidence is insufficient or conflicting. The caller must set the `subject` and `next_step`
+    attributes of that error.
     """
     name = evidence.name
     name_time = name.taken_at if name.taken_at is not None and name.taken_at <= now + MAX_DATE_ERROR else None
@@ -139,7 +145,11 @@ def _clamp_to_now(taken_at: datetime, origin: str, *warnings: str, now: datetime
 
 
 def _find_conflict(catalog: Catalog, revision: int, at: datetime, *, later: bool = False) -> Snapshot | None:
-    """Find an earlier snapshot with a higher revision or, with `later`, a later snapshot with a lower revision."""
+    """Return an existing snapshot that conflicts with the cluster being at `revision` at the time `at`.
+
+    By default, this function looks for an earlier snapshot with a higher revision. If `later` is true, it looks for a
+    later snapshot with a lower revision. Returns None if there is no such snapshot.
+    """
     for snapshot in catalog.snapshots:
         if later:
             conflicts = snapshot.taken_at > at and snapshot.summary.revision < revision

@@ -1,11 +1,13 @@
 """The stored state for external backups, which other tools write and etcd-dr monitors in place.
 
-Each usable file becomes a catalog snapshot whose data stays in the external store. The suffix of its ID is a digest of
-the file's name, size and modification time (`file_token`). Listing both stores is therefore enough to find new and
-deleted files. No file is read again after a restart, and concurrent readers create only one record.
+Each usable backup file is registered as a snapshot in etcd-dr's own store, but its data stays in the external store.
+The snapshot ID ends with a digest of the file's name, size and modification time (`file_token`). As a result, new and
+deleted files can be found by listing the two stores, and files do not have to be read again after a restart. If several
+processes read the same file at the same time, they create only one record.
 
-Unusable files are recorded in `ExternalBackupLedger`, because a backup job may not notice that it writes empty files.
-The other tool may delete old files at any time. This is not reported as damage if a newer file exists.
+Unusable files are recorded in `ExternalBackupLedger`, because a backup job can write empty files without reporting an
+error. The external tool may delete old files at any time. If a newer file exists, a deleted file is not reported as a
+problem.
 """
 
 from __future__ import annotations
@@ -41,9 +43,15 @@ LEDGER_NAME = "watched.json"
 _MAX_GAPS = 50
 _MIN_GAPS = 2
 _MAX_ESTIMATED_INTERVAL = timedelta(days=32)
-"""Longer gaps come from occasional manual backups or from outages, not from a schedule."""
+"""The longest gap between backups that is used to estimate the backup interval.
+
+Longer gaps are ignored, because they result from occasional manual backups or outages and not from a schedule.
+"""
 _SAME_RUN_WINDOW = timedelta(minutes=10)
-"""Files within this interval belong to one backup run. k3s, for example, writes a file on every server at once."""
+"""The maximum time between files that are considered part of the same backup run.
+
+One run can produce several files. For example, k3s writes a file on every server at the same time.
+"""
 _DECRYPTION_ERROR_CODES = (IdentityMissing.code, DecryptionFailed.code)
 _CONTENT_ERROR_CODES = (SnapshotDamaged.code, UnsupportedFormat.code, *_DECRYPTION_ERROR_CODES)
 
@@ -79,12 +87,15 @@ class BadFile(StoredRecord):
 
     @property
     def is_classified(self) -> bool:
-        """Whether `content` is valid. Earlier releases classified files by name and did not record it."""
+        """Whether the `content` field contains a known content type.
+
+        Records from earlier releases lack this field, because those releases classified files by name.
+        """
         return self.content in tuple(BackupContent)
 
     @property
     def needs_retry(self) -> bool:
-        """Whether later scans read the file again, because the failure may be temporary."""
+        """Whether the next scan should try to read the file again, because the read error may be temporary."""
         return self.is_unreadable and (self.is_backup or self.content == BackupContent.UNREADABLE)
 
     @property
@@ -139,14 +150,15 @@ class ServerToken(StoredRecord):
     def check(cls, names: tuple[str, ...], secret: str | None) -> ServerToken:
         """Check whether a token can decrypt a k3s or RKE2 backup. `secret` is None if no token is available.
 
-        The cluster's certificates are encrypted with the token's password. Their etcd key is `/bootstrap/` followed by
-        the first 12 digits of the password's SHA-256 (k3s: pkg/cluster/encrypt.go, storage.go). Comparing key names is
-        therefore sufficient, and nothing is decrypted.
+        The cluster's certificates are encrypted with the password in the token. They are stored under an etcd key that
+        consists of `/bootstrap/` and the first 12 hexadecimal digits of the password's SHA-256 hash (k3s:
+        pkg/cluster/encrypt.go, storage.go). This method therefore only compares key names and does not decrypt
+        anything.
 
-        A full token has the form `K10<hash>::<user>:<password>`, and the password may contain colons. Any other text is
-        a bare password (pkg/clientaccess/token.go). Old releases used the full token or an empty string as the
-        password, and servers still accept both. Agent tokens, such as `abcdef.0123456789abcdef` or the `agent-token`
-        file, cannot decrypt a backup.
+        A full token has the form `K10<hash>::<user>:<password>`, and the password may contain colons. A token in any
+        other form is treated as the password itself (pkg/clientaccess/token.go). Old k3s releases used the full token
+        or an empty string as the password, and servers still accept both. Agent tokens, such as
+        `abcdef.0123456789abcdef` or the contents of the `agent-token` file, cannot decrypt a backup.
         """
         if secret is None:
             return cls(names=names)
@@ -205,7 +217,11 @@ class ExternalBackupLedger(StoredRecord):
 
     @property
     def complete_since(self) -> datetime:
-        """The time after which every backup is known to still exist. Deletions before the first scan are unknown."""
+        """The start of the period for which all external backups are known to still exist.
+
+        This time is never earlier than the first scan, because etcd-dr cannot detect files that were deleted before
+        that scan.
+        """
         return max(self.looking_since, self.removed_until or self.looking_since)
 
     @property
@@ -274,8 +290,9 @@ def _common_name_prefix(names: list[str]) -> str:
 def estimate_backup_interval(catalog: Catalog, ledger: ExternalBackupLedger | None) -> timedelta | None:
     """Estimate the interval between external backups, or return None if there are too few files.
 
-    The estimate is the 90th percentile of the gaps between runs. This tolerates a job that pauses on weekends, but
-    ignores a single outage. Files from the same run, such as one file for each server, count once.
+    The estimate is the 90th percentile of the gaps between backup runs. This percentile reflects regular pauses, such
+    as weekends, but is not affected by a single outage. Files that were written together, such as one file for each
+    server, are counted as one run.
     """
     times = [snapshot.taken_at for snapshot in catalog.snapshots if snapshot.summary.external_file is not None]
     times += [file.taken_at for file in (ledger.failed_backups if ledger is not None else ())]

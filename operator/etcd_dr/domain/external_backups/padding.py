@@ -1,7 +1,7 @@
-"""The warning for an intact snapshot that has extra bytes before or after it.
+"""Builds the warning for an intact snapshot that has extra bytes before or after it.
 
-etcd-dr ignores such bytes, but `etcdutl snapshot restore` (3.4 to 3.7) rejects the file. It expects the checksum in the
-last 32 bytes, and the first page at offset 0.
+etcd-dr ignores the extra bytes. However, `etcdutl snapshot restore` (3.4 to 3.7) rejects such a file, because it
+expects the first page at offset 0 and the checksum in the last 32 bytes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ _KNOWN_EXTENSIONS = re.compile(r"(?:\.(?:db|snap|t?gz|zst|xz|bz2|tar|zip|age))+$
 
 @dataclass(frozen=True, slots=True)
 class PaddingWarning:
-    """A warning about extra bytes around a snapshot. `command` writes a clean copy and is included in `next_step`."""
+    """A warning that a file has extra bytes before or after the snapshot data.
+
+    `command` is a shell command that writes a copy of the snapshot without these bytes. It is also included in
+    `next_step`.
+    """
 
     code: str
     summary: str
@@ -33,7 +37,10 @@ class PaddingWarning:
 
 
 def check_padding(stages: Sequence[StageFacts], path: str) -> PaddingWarning | None:
-    """Return a warning if the file at `path` has extra bytes. `stages` are its layers, innermost first."""
+    """Return a warning if the file at `path` has extra bytes before or after the snapshot data, or None.
+
+    `stages` lists the file's encoding layers, such as padding and compression, from innermost to outermost.
+    """
     names = [stage.name for stage in stages]
     if not set(names) & set(_EXTRA_BYTES_STAGES):
         return None
@@ -64,7 +71,10 @@ def check_padding(stages: Sequence[StageFacts], path: str) -> PaddingWarning | N
 
 
 def _shell_filters(layer: StageFacts) -> list[str]:
-    """Return the shell pipeline commands that remove one layer, or an empty list if no simple command does."""
+    """Return the shell pipeline commands that decode one layer of a backup file, such as compression.
+
+    Returns an empty list if the layer cannot be decoded with a simple command.
+    """
     if layer.name in _DECOMPRESSORS:
         return [f"{layer.name} -dc"]
     start = layer.parameters.get("start")

@@ -24,7 +24,7 @@ from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation
 _SETTLE_TIME = timedelta(minutes=1)
 _MAX_BAD_FILES = 1000
 _EXTRA_SKIPPED_FILES = 100
-"""In each name group, at most this many files are inspected in addition to the `newest` backups."""
+"""The maximum number of files that a scan inspects in each name group in addition to the newest backups."""
 NATIVE_SNAPSHOTS = "snapshots created by etcd-dr"
 _SNAPSHOT_ID = r"\d{8}T\d{6}Z-[0-9a-f]{12}"
 _NATIVE_DATABASE = re.compile(rf"(?:.*/)?{_SNAPSHOT_ID}/data", re.ASCII)
@@ -38,8 +38,9 @@ _NATIVE_FILE = re.compile(
 class ListedBackupFile:
     """A file in the listing of an external backup store.
 
-    `name` is relative to the store's prefix. `modified_at` is truncated to seconds, because S3 reports different
-    precision for listings and single objects. `utc_offset` is the inferred offset for a name without a time zone.
+    `name` is relative to the store's prefix. `modified_at` is truncated to seconds, because S3 reports times with a
+    different precision in listings than for single objects. If the file name contains a time without a time zone,
+    `utc_offset` is the inferred UTC offset of that time.
     """
 
     name: str
@@ -63,8 +64,8 @@ class ListedBackupFile:
     def is_settled(self, now: datetime) -> bool:
         """Return whether the file has been unmodified for at least a minute.
 
-        A file that is dated a minute or more in the future also qualifies. Such a file can only be checked for changes
-        while it is read.
+        Also returns True if the modification time is a minute or more in the future. The age of such a file is unknown,
+        so an ongoing write can be detected only while the file is being read.
         """
         return abs(now - self.modified_at) >= _SETTLE_TIME
 
@@ -92,7 +93,11 @@ def with_utc_offsets(files: Iterable[ListedBackupFile]) -> list[ListedBackupFile
 
 
 class NameGroup(Enum):
-    """A category of file names. Each has its own read limit, so that unrelated files do not displace backups."""
+    """A category of files, based on how strongly their names suggest that they are backups.
+
+    A scan reads a limited number of files from each category, so that a large number of unrelated files cannot prevent
+    it from reading the backups.
+    """
 
     BACKUP = auto()
     NEUTRAL = auto()
@@ -113,11 +118,14 @@ class BackupScanPlan:
     unsettled: tuple[ListedBackupFile, ...] = ()
     """Files that may still be being written."""
     reserve: Mapping[NameGroup, tuple[ListedBackupFile, ...]] = field(default_factory=dict)
-    """Files beyond the read limit. One of them is read for each file of its group that is not a backup."""
+    """Older files that exceed the scan's file limit.
+
+    If a selected file turns out not to be a backup, the scan reads one of these files from the same name group instead.
+    """
     skipped_counts: Mapping[str, int] = field(default_factory=dict)
     """The number of files that are skipped without inspection, by category."""
     beyond_limit: int = 0
-    """The number of files beyond the read limit that do not have an auxiliary name."""
+    """The number of files that exceed the scan's file limit, not counting auxiliary files such as logs."""
 
     def without_first(self) -> BackupScanPlan:
         return replace(self, to_read=self.to_read[1:])
@@ -150,11 +158,14 @@ def plan_backup_scan(
     now: datetime | None,
     include_native: bool = False,
 ) -> BackupScanPlan:
-    """Select the files to read, which are the `newest` files of each name group, not counting skipped files.
+    """Return a plan that lists the external backup files to read in this scan.
 
-    `read_tokens` identifies all files that were already read, and `skipped_tokens` the subset that were not backups.
-    `now` is None if the store lists only complete files. If `include_native` is true and there are no other candidates,
-    snapshots created by etcd-dr are selected.
+    The plan covers the `newest` most recent files in each name group. Files that are known not to be backups do not
+    count toward that limit.
+
+    `read_tokens` identifies the files that were already read, and `skipped_tokens` identifies those that turned out not
+    to be backups. `now` is None if the store never lists partially written files. Snapshots created by etcd-dr are
+    selected only if `include_native` is true and there are no other candidates.
     """
     groups: dict[NameGroup, list[ListedBackupFile]] = {group: [] for group in NameGroup}
     native_files: list[ListedBackupFile] = []
@@ -196,7 +207,11 @@ def plan_backup_scan(
 def _apply_limit(
     files: Iterable[ListedBackupFile], *, read_tokens: Collection[str], skipped_tokens: Collection[str], newest: int
 ) -> tuple[list[ListedBackupFile], list[ListedBackupFile], int]:
-    """Return the new files within the read limit, the new files beyond it, and how many replacements are allowed."""
+    """Split the unread files into those within the scan's file limit and those beyond it.
+
+    Returns both lists, followed by the number of extra files that may be read if selected files turn out not to be
+    backups.
+    """
     selected: list[ListedBackupFile] = []
     older: list[ListedBackupFile] = []
     backups_left = newest
@@ -216,10 +231,13 @@ def _apply_limit(
 def classify_bad_files(
     bad: Iterable[BadFile], files: Iterable[ListedBackupFile], good_names: Iterable[str], *, newest: int
 ) -> tuple[BadFile, ...]:
-    """Return the records to keep, newest first, with `is_backup` set.
+    """Classify each invalid file as a failed backup or an unrelated file, and return the records to keep.
 
-    A record is dropped if its file is gone or if an earlier release wrote it. The number of records is limited, but
-    skipped files never displace failed backups, and every skipped file within the read limit is kept.
+    The records are ordered newest first. A record is dropped if its file no longer exists or if an earlier etcd-dr
+    release wrote the record.
+
+    Failed backups and unrelated files have separate limits, so unrelated files never cause the record of a failed
+    backup to be dropped. The limit for unrelated files is high enough to cover every file that a scan may read.
     """
     tokens = {file.token for file in files}
     present = sorted(

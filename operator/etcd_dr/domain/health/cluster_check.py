@@ -19,10 +19,11 @@ from etcd_dr.domain.thresholds import Thresholds
 
 @dataclass(frozen=True)
 class ClusterCheck:
-    """The input of the cluster rules.
+    """The data that the cluster health rules evaluate.
 
-    `history` is ordered oldest first. `platform` selects the commands in hints, and is empty if it is not configured.
-    The class does not use slots, because `cached_property` needs an instance dictionary.
+    `history` contains earlier observations, oldest first. `platform` determines which commands the hints suggest, and
+    is empty if no platform is configured. The class does not use slots, because `cached_property` needs an instance
+    dictionary.
     """
 
     observation: Observation
@@ -70,9 +71,9 @@ class ClusterCheck:
         return by_member
 
     def has_members_of(self, snapshot: Manifest) -> bool:
-        """Return whether the snapshot was taken from the current members.
+        """Return whether the snapshot was taken from a cluster with the current members.
 
-        This identifies the cluster on Talos, which does not report a cluster ID.
+        Talos does not report a cluster ID, so its snapshots must be matched to the cluster by member IDs.
         """
         index = max((status.raft_index for _, status in self.view.statuses), default=0)
         return snapshot.belongs_to([row.member.id for row in self.view.listed], raft_index=index, at=self.now)

@@ -21,7 +21,8 @@ from etcd_dr.domain.nodes.talos import TalosReport
 class ControlPlaneObservation:
     """The base class for observations of control-plane nodes.
 
-    `snapshots` is None if the store was not queried, or if the cluster health check evaluates it instead.
+    `snapshots` is None if the snapshot store was not queried, or if the cluster health check already reports on the
+    snapshots.
     """
 
     taken_at: datetime
@@ -30,10 +31,10 @@ class ControlPlaneObservation:
 
 @dataclass(frozen=True, slots=True)
 class HostsObservation(ControlPlaneObservation):
-    """An observation of nodes that are inspected through a shell, in the configured order.
+    """The results of inspecting nodes through a shell, listed in the order of the configured nodes.
 
-    `members`, `quorum` and `health` come from the cluster health check and are empty if it did not run. `alarms` is
-    None if no member returned the alarm list.
+    `members`, `quorum` and `health` come from the cluster health check and are empty if that check did not run.
+    `alarms` is None if no member returned the alarm list.
     """
 
     platform: str
@@ -115,7 +116,8 @@ class TalosObservation(ControlPlaneObservation):
     def has_quorum(self) -> bool | None:
         """Whether the cluster has quorum, or None if unknown.
 
-        If the health check is inconclusive, quorum counts as lost when etcd is running on too few nodes.
+        If the health check was inconclusive, the state of the etcd service on each node is used instead. The result is
+        False if etcd is running on too few nodes to form a majority.
         """
         verdict = self.quorum.verdict if self.quorum is not None else QuorumVerdict.CANNOT_TELL
         if verdict is not QuorumVerdict.CANNOT_TELL:

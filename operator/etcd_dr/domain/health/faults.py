@@ -23,7 +23,7 @@ WAL_ONLY_MESSAGE = "the database is missing, but etcd may be able to rebuild it 
 
 @dataclass(frozen=True, slots=True)
 class FaultEvidence:
-    """A sentence of evidence about a member in a recovery assessment, with the cause that it indicates, if any."""
+    """A sentence that describes a member's condition in a recovery assessment, and the cause if known."""
 
     evidence: str
     cause: Cause = Cause.NONE
@@ -261,9 +261,10 @@ def is_disk_full(*, free_bytes: int | None, free_inodes: int | None) -> bool:
 def stale_peer_urls(
     launch: LaunchConfig, data: DataState | None, *, listed: Sequence[str] | None, addresses: frozenset[str]
 ) -> tuple[str, ...]:
-    """Return a member's registered peer URLs if none of them can reach the node's IP `addresses`.
+    """Return a member's registered peer URLs if they are all outdated, or an empty tuple otherwise.
 
-    `listed` comes from the live member list. If it is None, the URLs in the member's database are used.
+    A URL is outdated if it does not point to any of the node's IP `addresses`. `listed` contains the member's peer URLs
+    from the live member list. If `listed` is None, the URLs in the member's database are used.
     """
     if listed is None and data is not None and data.peek is not None:
         listed = data.peek.peer_urls.get(data.member_id or 0)

@@ -83,7 +83,10 @@ class Cause(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RecoveryImpact:
-    """The effect of a log match on recovery planning. With the default values, the match is only informational."""
+    """The effect that a problem found in etcd's log has on recovery planning.
+
+    With the default values, the problem is reported but does not affect the plan.
+    """
 
     cause: Cause = Cause.NONE
     is_damage: bool = False
@@ -109,7 +112,10 @@ class LogCause(FindingCode):
     """A hint template. It can contain placeholders for node commands, such as {flags} and {df}."""
     talos_next_step: str = ""
     applies_while_running: bool = False
-    """Whether the problem can affect a running member. If not, it is resolved once etcd serves clients."""
+    """Whether the problem can affect a running member.
+
+    If False, the problem is considered resolved once etcd serves clients.
+    """
     min_matches: int = 1
     repeated_within: timedelta | None = timedelta(minutes=5)
     """The maximum interval between messages while the problem persists, or None if it is logged only once."""
@@ -122,9 +128,10 @@ class LogCause(FindingCode):
     def relevant_lines(
         self, log: Sequence[str], *, read_at: datetime | None = None, is_running: bool = False
     ) -> Sequence[str]:
-        """Return the trailing log lines in which a match indicates a current problem.
+        """Return the final part of the log that is recent enough to show whether this problem still exists.
 
-        `read_at` is the node's time when the log was read. If it is None, timestamps are ignored.
+        `read_at` is the time at which the log was read, according to the node's clock. If `read_at` is None, timestamps
+        are ignored.
         """
         if self.resolved_pattern:
             log = _after_last(re.compile(self.resolved_pattern, re.IGNORECASE), log)

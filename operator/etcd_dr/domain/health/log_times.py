@@ -58,7 +58,10 @@ _FORMATS: tuple[tuple[re.Pattern[str], Callable[[re.Match[str], datetime], datet
 
 
 def parse_log_time(line: str, *, read_at: datetime) -> datetime | None:
-    """Return a log line's timestamp, if any. A missing year is inferred from `read_at`, the node's time."""
+    """Return a log line's timestamp, or None if it has no valid timestamp.
+
+    If the timestamp has no year, the year is inferred from `read_at`, the time on the node when the log was read.
+    """
     for pattern, parse in _FORMATS:
         if match := pattern.search(line):
             try:

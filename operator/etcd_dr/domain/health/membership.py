@@ -49,8 +49,8 @@ _REJOIN_HINT = hint(
 class MembershipAdvice:
     """An explanation and a repair hint for one kind of incorrect membership record.
 
-    `is_informational` is true if the error is harmless until a future upgrade. Without this distinction, every snapshot
-    of an etcd 3.4 cluster could produce a warning for years.
+    `is_informational` is true if the incorrect record is harmless until a future upgrade. Such records do not cause
+    warnings, because an etcd 3.4 cluster could otherwise get the same warning with every snapshot for years.
     """
 
     kind: ActualRole
@@ -66,7 +66,10 @@ def membership_advice(
     version: EtcdVersion | None,
     platform: Platform = _GENERIC_PLATFORM,
 ) -> tuple[MembershipAdvice, ...]:
-    """Return advice for the incorrect records in the database of member `owner`. An unknown version counts as 3.5."""
+    """Return advice for repairing the incorrect membership records in the database of the member `owner`.
+
+    If `version` is None, etcd 3.5 is assumed.
+    """
     members = tuple(misrecorded)
     minor = version.major_minor if version is not None else (3, 5)
     remedies = (
@@ -87,10 +90,10 @@ def membership_advice(
 def _remove_stale_members_hint(minor: tuple[int, int], platform: Platform) -> str:
     """Return a hint for removing stale members from the database on the given etcd version.
 
-    etcd 3.6 also deletes a removed member from the v2 store and crashes if it is missing there (storev2.go,
-    mustDeleteMemberFromStore). A Raft snapshot written by 3.6 includes all members in the database, and the next start
-    loads the v2 store from that snapshot. After that, 3.6 can remove the stale members safely, but 3.5 treats them as
-    real members and no longer cleans them up.
+    When etcd 3.6 removes a member, it also deletes the member from the v2 store, and crashes if the v2 store has no
+    such member (storev2.go, mustDeleteMemberFromStore). Removal becomes safe after etcd 3.6 has written a Raft snapshot
+    and restarted, because the v2 store in that snapshot lists every member in the database. However, if etcd 3.5 loads
+    that snapshot, it treats the stale members as real members and no longer cleans them up.
     """
     remove = platform.remove_member("ID")
     if minor >= (3, 7):
@@ -111,7 +114,8 @@ def _remove_stale_members_hint(minor: tuple[int, int], platform: Platform) -> st
             ShellCommand(remove),
         )
     return hint(
-        f"Before you upgrade to etcd 3.6, restart each member with {_releases_with_fix(platform)}, one member at a time. "
+        f"Before you upgrade to etcd 3.6, restart each member with {_releases_with_fix(platform)}, one member at a "
+        "time. "
         "These releases remove stale members from the database at startup. If a member already runs one of them, a "
         "restart is enough.",
         _WAIT_UNTIL_HEALTHY,
@@ -128,7 +132,8 @@ def _releases_with_fix(platform: Platform) -> str:
 
 def _restart_twice_hint(platform: Platform) -> str:
     return hint(
-        f"Before you upgrade to etcd 3.6, restart each member with {_releases_with_fix(platform)}, one member at a time.",
+        f"Before you upgrade to etcd 3.6, restart each member with {_releases_with_fix(platform)}, one member at a "
+        "time.",
         _WAIT_UNTIL_HEALTHY,
         "After all members are upgraded, restart the affected members again. Only these releases correct the "
         "membership record in the database, and only at startup.",

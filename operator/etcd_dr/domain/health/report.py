@@ -32,7 +32,10 @@ _QUORUM_LABELS = {
 
 
 def merge_similar_findings(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Merge findings that report the same problem on several members, replacing differing hosts with `HOST`."""
+    """Merge findings that report the same problem on several members.
+
+    Hostnames that differ between the merged findings are replaced with the placeholder `HOST`.
+    """
     groups: dict[tuple[str, ...], list[tuple[Finding, str]]] = {}
     for finding in findings:
         host = _host_of(finding)
@@ -134,14 +137,18 @@ class MemberHealth:
 
     @property
     def was_queried(self) -> bool:
-        """Whether the member was queried or has never started. Otherwise, it must not be reported as down."""
+        """Whether the member's state is known, because it was either queried or has never started.
+
+        If this is False, callers must not report the member as down.
+        """
         return self.endpoint is not None or self.role is MemberRole.NOT_STARTED
 
     @property
     def is_catching_up(self) -> bool:
         """Whether the member is a learner that has not yet replicated the authentication data.
 
-        The credentials must be valid, because another member accepted them and listed this member as a learner.
+        Such a learner denies access. The credentials are known to be valid, because the member that returned the member
+        list accepted them.
         """
         return self.role is MemberRole.LEARNER and not self.is_reachable and self.failure_code == AccessDenied.code
 
@@ -295,7 +302,8 @@ class HealthReport:
     def summary(self) -> str:
         """A one-line summary of the report.
 
-        After data loss, a healthy quorum is not mentioned, because an empty cluster has quorum too.
+        If data was lost, the summary does not mention that quorum is healthy. That would be misleading, because even an
+        empty cluster has quorum.
         """
         problems = [
             finding

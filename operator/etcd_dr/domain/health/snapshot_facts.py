@@ -93,7 +93,8 @@ class SnapshotFacts:
     def highest_revision_snapshots(self) -> Mapping[str, SnapshotSummary]:
         """The snapshot with the highest revision for each etcd cluster ID, excluding imported snapshots.
 
-        A snapshot that a user confirmed or pinned marks an intentional restore, so earlier snapshots are ignored.
+        If a user has confirmed or pinned a snapshot, all earlier snapshots are ignored, because any drop in the
+        revision up to that snapshot is assumed to come from an intentional restore.
         """
         by_cluster: dict[str, SnapshotSummary] = {}
         for snapshot in self.catalog.snapshots:

@@ -34,8 +34,8 @@ DATABASE_MEMBERSHIP_SINCE: MinorVersion = (3, 6)
 class MemberUpgradeFacts:
     """The information collected about one member before an upgrade.
 
-    `member_id` is None for a file that cannot be attributed to a member. `program` is the member's image or binary.
-    `uninspected` maps each unread source to the reason.
+    `member_id` is None if the information comes from a file whose member is unknown. `program` is the member's image or
+    binary. For each data source that was not read, `uninspected` explains why.
     """
 
     label: str
@@ -49,7 +49,10 @@ class MemberUpgradeFacts:
 
     @property
     def errors_by_source(self) -> Mapping[str, str]:
-        """The error message for each startup source, or an empty string for a source that was read successfully."""
+        """Maps each data source that etcd loads at startup to the reason why it could not be inspected.
+
+        The reason is an empty string if the source was read successfully.
+        """
         read_errors = self.records.read_errors if self.records is not None else {}
         return {source: self.uninspected.get(source) or read_errors.get(source, "") for source in STARTUP_SOURCES}
 
@@ -70,8 +73,9 @@ class MemberUpgradeFacts:
 class RollbackSnapshot:
     """A pinned, verified snapshot for rolling back an upgrade.
 
-    It must have the previous minor version and the same members. All fields come from the snapshot's manifest and
-    labels, so no separate record is stored. `programs` maps each node to its previous etcd binary or image.
+    To be usable, the snapshot must come from the previous etcd minor version and have the same members as the cluster.
+    All fields come from the snapshot's manifest and labels, so no separate record is stored. `programs` maps each node
+    to the etcd binary or image that it ran before the upgrade.
     """
 
     id: str
@@ -106,7 +110,10 @@ class RollbackSnapshot:
 
 
 def find_rollback_snapshot(catalog: Catalog, *, minor: MinorVersion | None) -> RollbackSnapshot | None:
-    """Return the newest pinned, verified snapshot of an etcd minor version, or of any version if `minor` is None."""
+    """Return the newest pinned, verified snapshot that was taken with the given etcd minor version.
+
+    If `minor` is None, any version is accepted. Returns None if there is no such snapshot.
+    """
     candidates = (
         RollbackSnapshot.of(snapshot) for snapshot in catalog.snapshots if snapshot.is_pinned and snapshot.is_verified
     )
@@ -115,9 +122,10 @@ def find_rollback_snapshot(catalog: Catalog, *, minor: MinorVersion | None) -> R
 
 
 def live_members(cluster: ClusterCheck, running: EtcdVersion) -> tuple[Member, ...] | None:
-    """Return the live member list, if available.
+    """Return the live member list for comparison with the members' databases, or None if it is unavailable.
 
-    Returns None for etcd 3.6 and later, because their list comes from the database that it would be compared with.
+    Always returns None for etcd 3.6 and later. Those versions read the member list from the database, so the comparison
+    could not reveal any errors.
     """
     member_list = cluster.view.reported_members
     return member_list.members if member_list is not None and running.major_minor < DATABASE_MEMBERSHIP_SINCE else None

@@ -25,7 +25,10 @@ class SpaceAlarm:
 
 
 def find_space_alarm(cluster: ClusterCheck, *, due_ids: Container[int]) -> SpaceAlarm | None:
-    """Return the alarm if it is active. The advice assumes that the members in `due_ids` are defragmented first."""
+    """Return the active NOSPACE alarm with advice on clearing it, or None if there is no such alarm.
+
+    The advice assumes that the members in `due_ids` will be defragmented first.
+    """
     members = sorted(
         cluster.view.label(alarm.member_id) for alarm in active_alarms(cluster.view) if alarm.kind == "NOSPACE"
     )

@@ -97,9 +97,10 @@ class PlannedDefragmentation:
 
 @dataclass(frozen=True, slots=True)
 class NodeLimits:
-    """The free disk space on a member's node, and how long its liveness probe may fail.
+    """The disk space and time limits that apply when a member is defragmented.
 
-    A field is None if its value is unknown or there is no probe.
+    The time limit is how long the member's liveness probe can fail before the kubelet restarts it. A limit is None if
+    it is unknown or does not apply.
     """
 
     free_bytes: int | None = None
@@ -126,7 +127,8 @@ def plan_defragmentation(
 ) -> DefragmentationPlan:
     """Plan the defragmentation of the voting members.
 
-    `when_needed` applies the fragmentation threshold and rate limits.
+    If `when_needed` is true, a member is defragmented only if it exceeds the fragmentation threshold and the rate
+    limits allow it.
     """
     members = []
     for row in cluster.view.listed:
@@ -163,14 +165,16 @@ def plan_defragmentation(
 def disk_space_blocker(member: PlannedDefragmentation, *, free_bytes: int | None) -> DefragmentationBlocker | None:
     """Return a blocker if the member is known to have too little disk space for defragmentation.
 
-    etcd copies the live data to a second file and keeps appending to the WAL in the meantime (backend.go, defrag).
+    Defragmentation needs extra space because etcd copies the live data to a second file while the WAL continues to grow
+    (backend.go, defrag).
     """
     required_bytes = (member.db_in_use_bytes or member.db_size_bytes) + _WAL_RESERVE_BYTES
     if free_bytes is None or free_bytes >= required_bytes:
         return None
     return DefragmentationBlocker(
         DefragmentationBlockReason.DISK,
-        f"not enough disk space on {member.member}: {format_size(free_bytes)} is free, but the new database file and the "
+        f"not enough disk space on {member.member}: {format_size(free_bytes)} is free, but the new database file and "
+        "the "
         f"WAL need {format_size(required_bytes)}",
         hint(
             "Free disk space on that node. Do not delete etcd's files. To check the disk usage, run:",
@@ -182,14 +186,18 @@ def disk_space_blocker(member: PlannedDefragmentation, *, free_bytes: int | None
 def liveness_probe_blocker(
     member: PlannedDefragmentation, *, liveness_seconds: int | None
 ) -> DefragmentationBlocker | None:
-    """Return a blocker if the kubelet might restart the member, since defragmentation stalls /livez and /health."""
+    """Return a blocker if the kubelet might restart the member during defragmentation.
+
+    The /livez and /health endpoints do not respond during defragmentation, so the liveness probe can fail.
+    """
     copied_bytes = member.db_in_use_bytes or member.db_size_bytes
     expected_seconds = cautious_defragmentation_seconds(copied_bytes)
     if liveness_seconds is None or expected_seconds <= liveness_seconds:
         return None
     return DefragmentationBlocker(
         DefragmentationBlockReason.LIVENESS_PROBE,
-        f"the kubelet might restart {member.member}: defragmenting {format_size(copied_bytes)} can take {expected_seconds} "
+        f"the kubelet might restart {member.member}: defragmenting {format_size(copied_bytes)} can take "
+        f"{expected_seconds} "
         f"s, but the liveness probe allows only {liveness_seconds} s",
         "Increase failureThreshold in etcd's livenessProbe so that failureThreshold times periodSeconds is at least "
         f"{expected_seconds}. See `etcd-dr docs defragmentation`.",
@@ -236,7 +244,10 @@ def _is_recent(run: Defragmentation, now: datetime) -> bool:
 
 
 def _recent_failure(record: MaintenanceRecord, now: datetime) -> DefragmentationBlocker | None:
-    """Return a blocker after a recent failure, because the same cause could take down the next member."""
+    """Return a blocker if a defragmentation failed recently.
+
+    The problem that caused the failure could also make the next member unavailable.
+    """
     failed = next((run for run in record.defragmented if run.failure and _is_recent(run, now)), None)
     if failed is None:
         return None
@@ -269,9 +280,9 @@ def _find_blockers(cluster: ClusterCheck, plan: DefragmentationPlan) -> Iterator
 
 
 def snapshot_blocker(summary: str) -> DefragmentationBlocker:
-    """Return the blocker for a snapshot in progress.
+    """Return a blocker that postpones defragmentation because a snapshot is being taken.
 
-    Defragmenting would stall the member until the transfer finishes.
+    Starting a defragmentation would make the member unresponsive until the snapshot transfer finishes.
     """
     return DefragmentationBlocker(
         DefragmentationBlockReason.SNAPSHOT, summary, "Try again after the snapshot has finished."
@@ -297,7 +308,8 @@ def _quorum_blockers(cluster: ClusterCheck, plan: DefragmentationPlan) -> Iterat
         manual_commands = [ShellCommand(cluster.commands.defragment(member.endpoint)) for member in plan.due]
         yield DefragmentationBlocker(
             DefragmentationBlockReason.TOO_FEW_MEMBERS,
-            f"defragmentation would cause downtime because the cluster has only {format_count(len(voters), 'voting member')}",
+            "defragmentation would cause downtime because the cluster has only "
+            f"{format_count(len(voters), 'voting member')}",
             hint(
                 "Expand the cluster to three members, or schedule a maintenance window. During that window, take a "
                 "snapshot and then defragment each member manually:",

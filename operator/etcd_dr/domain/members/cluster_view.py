@@ -1,12 +1,14 @@
 """Combines the responses of individual endpoints into one view of the cluster.
 
-- If endpoints report different cluster IDs, an ID in the store's marker is preferred, followed by the most common ID.
-  Ties go to a cluster with a leader and then to the lower ID.
-- The member list comes from the member with the highest applied index and then the highest term, because membership
-  changes are applied through the Raft log.
-- If the list contradicts Raft about a member's role, Raft takes precedence (see domain/health/membership.py).
-- If several endpoints reach the same member, the first responding endpoint represents it. A gRPC proxy represents a
-  member only if that member was not reached directly.
+- If endpoints report different cluster IDs, the view uses an ID that is recorded in the snapshot store's ownership
+  marker. If there is no such ID, it uses the most common one. In a tie, it prefers a cluster that has a leader, and
+  then the lower ID.
+- The member list comes from the member with the highest applied index, because membership changes are applied through
+  the Raft log. The Raft term breaks ties.
+- If the member list and the Raft configuration disagree about a member's role, the Raft configuration takes precedence
+  (see domain/health/membership.py).
+- If several endpoints reach the same member, the view uses the first one that responded. It uses a gRPC proxy only if
+  the member was not reached directly.
 """
 
 from __future__ import annotations
@@ -26,7 +28,10 @@ from etcd_dr.errors import ConfigError, Failure, MemberNotAsked, TlsRefused
 LOCAL_FAULT_CODES = (ConfigError.code, MemberNotAsked.code)
 
 _Votes = Mapping[int, tuple[bool, RoleEvidence]]
-"""Maps a member ID to (is voter, source of the evidence), if there is evidence other than the member list."""
+"""Maps a member ID to whether the member votes and how that is known.
+
+Members whose role is known only from the member list are omitted.
+"""
 # The reason that /health reports, without authentication, if there is no leader (server/etcdserver/api/etcdhttp).
 NO_LEADER = "RAFT NO LEADER"
 # Status reports alarms in protobuf text format, whose whitespace varies (maintenance.go, Status).
@@ -36,10 +41,10 @@ _ALARM_TEXT = re.compile(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
 def group_unreachable_endpoints(
     members: Sequence[Member], unreachable: Sequence[EndpointObservation], *, reachable_ids: Collection[int]
 ) -> dict[int, tuple[EndpointObservation, ...]]:
-    """Group unreachable endpoints by member ID.
+    """Group unreachable endpoints by the ID of the member that they belong to.
 
-    An unadvertised endpoint is assigned only if it is an alias of exactly one unreachable member, so that the outage is
-    reported once.
+    Endpoints are matched against the members' advertised URLs. An endpoint that no member advertises is also matched if
+    it is an alternative address of exactly one unreachable member. This avoids reporting the same outage twice.
     """
     by_member = {}
     for member in members:
@@ -153,7 +158,10 @@ class ClusterView:
         expected_cluster_ids: Iterable[int] = (),
         misrecorded: Iterable[MisrecordedMember] = (),
     ) -> ClusterView:
-        """Build the view. `expected_cluster_ids` are the IDs in the store's marker."""
+        """Build a view of the cluster from the responses of its endpoints.
+
+        `expected_cluster_ids` are the cluster IDs that are recorded in the snapshot store's ownership marker.
+        """
         votes = _collect_votes(observation, misrecorded)
         responded = [
             _with_corrected_role(endpoint, votes)
@@ -271,7 +279,8 @@ def _find_disputed_votes(reported: MemberList, votes: _Votes) -> Iterator[RoleMi
 def is_leaderless(endpoint: EndpointObservation) -> bool:
     """Return whether /health or /metrics shows that the member has no leader.
 
-    These endpoints need no authentication. Without a leader, etcd rejects even valid logins.
+    These endpoints are used because they need no authentication. A member that has no leader rejects all logins, even
+    with valid credentials.
     """
     health = endpoint.http.health.value
     metrics = endpoint.http.metrics.value
@@ -305,8 +314,9 @@ def _choose_cluster(responded: Sequence[EndpointObservation], expected: frozense
 def _was_rebootstrapped(endpoint: EndpointObservation, same_id: Sequence[EndpointObservation]) -> bool:
     """Return whether the member belongs to a new cluster that has the same ID as the original cluster.
 
-    A member that loses its data and bootstraps with its old flags gets its old IDs again. Its leader then has quorum
-    but does not list members that have more data, which cannot happen within one cluster.
+    If a member loses its data and bootstraps with its original flags, it gets the same member ID and cluster ID as
+    before. The new cluster can be recognized because its leader has quorum, while another member with more data is
+    missing from the leader's member list. That cannot happen within a single cluster.
     """
     leader = next((peer for peer in same_id if status_of(peer).member_id == status_of(endpoint).leader_id), None)
     if leader is None or not leader.quorum_read.is_known or leader.members.value is None:
@@ -357,7 +367,8 @@ def _build_listed_members(
 def active_alarms(view: ClusterView) -> dict[Alarm, tuple[str, ...]]:
     """Return each active alarm with the endpoints that reported it.
 
-    Listing alarms requires quorum, so they are also parsed from status responses.
+    Alarms are collected from both the alarm list and the members' status responses, because the alarm list is
+    unavailable without quorum.
     """
     endpoints: dict[Alarm, list[str]] = {}
     for endpoint, status in view.statuses:
@@ -372,7 +383,10 @@ def active_alarms(view: ClusterView) -> dict[Alarm, tuple[str, ...]]:
 
 
 def listed_alarms(view: ClusterView) -> tuple[Alarm, ...] | None:
-    """Return the cluster's alarms, or None if no member could list them, which requires quorum and permission."""
+    """Return the cluster's alarms, or None if no member returned the alarm list.
+
+    Listing alarms fails if the cluster has no quorum or the client lacks permission.
+    """
     is_available = any(endpoint.alarms.is_known for endpoint, _ in view.statuses)
     return tuple(active_alarms(view)) if is_available else None
 
@@ -385,7 +399,10 @@ def alarm_kinds(view: ClusterView) -> dict[int, tuple[str, ...]]:
 
 
 def local_faults(observation: Observation) -> Mapping[str, Failure]:
-    """Return the client-side failures by endpoint. They do not indicate unhealthy members."""
+    """Return the failures that were caused by a problem on the local machine, keyed by endpoint.
+
+    These failures do not mean that the members are unhealthy.
+    """
     client_certificates = [
         certificate
         for certificate in observation.local_certificates.value or ()

@@ -90,9 +90,9 @@ class V2Request:
 class MemberRecords:
     """The on-disk state that a member will load at its next start.
 
-    `raft_snapshot` is None if it was not read or does not exist yet. `requests` is a sample of the v2 requests after
-    that snapshot, and includes a non-internal request if the WAL has one. `read_errors` maps each file that could not
-    be read to the reason.
+    `raft_snapshot` is None if the Raft snapshot was not read or does not exist yet. `requests` is a sample of the v2
+    requests that were logged after that snapshot. If the WAL has any v2 requests other than etcd's internal ones, the
+    sample includes at least one of them. `read_errors` maps each unreadable file to its error message.
     """
 
     member_id: int | None = None
@@ -107,7 +107,10 @@ class MemberRecords:
 
     @property
     def stored_members(self) -> StoredMembers | None:
-        """The membership in the database, with the newest Raft snapshot as a fallback for the Raft configuration."""
+        """The membership that is recorded in the database, or None if it is unavailable.
+
+        If the database has no usable Raft configuration, the configuration from the newest Raft snapshot is used.
+        """
         if self.database is None or not self.database.members:
             return None
         members = self.database.members
@@ -120,9 +123,12 @@ class MemberRecords:
     def misrecorded(self, live: Sequence[Member] | None = None) -> tuple[MisrecordedMember, ...]:
         """Return the members that are recorded incorrectly in the database.
 
-        `live` is the cluster's member list, if it is authoritative. If the Raft configuration comes from a snapshot, a
-        live member that it lacks may have been added later, and is not reported as removed. This exception excludes
-        members in the snapshot's v2 store, because etcd 3.6 copies them there from the database.
+        Pass the running cluster's member list as `live` only if that list is authoritative.
+
+        A Raft configuration that was read from a Raft snapshot lacks the members that joined after the snapshot. A live
+        member that is missing from such a configuration is therefore reported as removed only if it also appears in the
+        snapshot's v2 store. etcd 3.6 copies the database's members to the v2 store, so a member that appears there
+        cannot have joined later.
         """
         stored = self.stored_members
         snapshot = self.raft_snapshot

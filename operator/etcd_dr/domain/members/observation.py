@@ -65,9 +65,10 @@ class ClockReading:
     def between(
         cls, remote_time: float, *, requested_at: float, responded_at: float, unit_seconds: float = 0.0
     ) -> ClockReading:
-        """Estimate the clock offset from times in Unix seconds.
+        """Estimate a remote clock's offset from its reported time and the local request and response times.
 
-        `unit_seconds` is the precision that the remote time is truncated to.
+        All times are in Unix seconds. `unit_seconds` is the resolution of `remote_time`, such as 1 if it is truncated
+        to whole seconds.
         """
         half_round_trip = (responded_at - requested_at) / 2
         half_unit = unit_seconds / 2
@@ -154,7 +155,10 @@ class Histogram:
         return self if any(count < 0 for _, count in deltas) else Histogram(deltas)
 
     def quantile(self, fraction: float) -> float | None:
-        """Return the upper bound of the quantile's bucket, limited to the highest finite bound."""
+        """Estimate a quantile as the upper bound of the bucket that contains it.
+
+        If that bound is infinite, the highest finite bound is returned. Returns None if the histogram is empty.
+        """
         if self.count <= 0:
             return None
         rank = fraction * self.count
@@ -234,8 +238,9 @@ class EndpointObservation:
     """The probe results for one client URL.
 
     - `is_configured` is false if the URL was discovered from a member list.
-    - `status_again` is a second status, requested after the reads. etcd does not read the revision and applied index
-      atomically, so they are consistent only if both statuses agree. Otherwise, the statuses provide bounds.
+    - `status_again` is a second status response, requested after the read probes. etcd does not read the revision and
+      the applied index atomically, so the two values are known to belong together only if both responses agree. If the
+      responses differ, they give only lower and upper bounds.
     - `other_members` contains the IDs of other members that responded at the same URL.
     - `addresses` contains the host's IP addresses. They are resolved only if the endpoint did not respond.
     """
@@ -252,10 +257,10 @@ class EndpointObservation:
     addresses: tuple[str, ...] = ()
 
     def without_other_members(self) -> EndpointObservation:
-        """Drop the responses that came from a different member than the first status.
+        """Return a copy that keeps only the responses from the member that answered the first status request.
 
-        A load-balanced URL can reach a different member on each connection. The certificate is kept, because it belongs
-        to the URL.
+        A load-balanced URL can reach a different member on each connection. The TLS certificate is always kept, because
+        it describes the URL rather than a particular member.
         """
         first = self.status.value
         second = self.status_again.value
@@ -293,11 +298,14 @@ class EndpointObservation:
         return (first.revision, first.raft_applied_index) == (second.revision, second.raft_applied_index)
 
     def unexplained_revisions(self, other: EndpointObservation) -> int:
-        """Return the minimum number of revisions by which this member leads `other` beyond any replication lag.
+        """Return how many revisions this member is ahead of `other` after allowing for replication lag.
 
-        Each revision requires its own Raft entry. Revisions in the first status are committed by the time of the second
-        status, and entries applied in the first status are visible in the second (server/etcdserver: applyEntryNormal,
-        updateCommittedIndex). The bound therefore holds during concurrent writes.
+        Each revision requires its own Raft entry, so lag can explain at most one revision for each entry that `other`
+        has not applied.
+
+        The result is a lower bound, even during concurrent writes, because each member's status is read twice. Every
+        revision in the first response is committed by the time of the second, and every entry that the first response
+        reports as applied is visible in the second (server/etcdserver: applyEntryNormal, updateCommittedIndex).
 
         Returns 0 if either member has no leader, because a restarted member may not know the commit index yet.
         """
@@ -342,7 +350,10 @@ class Observation:
 
 @dataclass(frozen=True, slots=True)
 class NodeReadiness:
-    """A Kubernetes node's Ready condition. `reason` is the kubelet's message, and `since` is the last transition."""
+    """A Kubernetes node's Ready condition.
+
+    `reason` is the kubelet's message, and `since` is the time at which the condition last changed.
+    """
 
     name: str
     is_ready: bool

@@ -52,8 +52,8 @@ _RETRY_HINT = hint(
 class QuorumVerdict(StrEnum):
     """The quorum status that a health check reports.
 
-    For `cannot-tell`, `Quorum.would_tell` suggests how to find out. `not-asked` means that no members are configured,
-    for example when only external backups are monitored.
+    `cannot-tell` means that the check was inconclusive, in which case `Quorum.would_tell` suggests how to determine the
+    status. `not-asked` means that no members are configured, for example when only external backups are monitored.
     """
 
     HELD = "held"
@@ -82,7 +82,10 @@ class QuorumCounts:
     any_responded: bool
     any_has_leader: bool
     rejecting: int = 0
-    """The number of running voting members that reject this client, so their participation is unknown."""
+    """The number of running voting members that deny access to this client.
+
+    It is unknown whether they contribute to quorum.
+    """
 
     @property
     def rejection_phrase(self) -> str:
@@ -124,7 +127,10 @@ def evaluate_quorum(view: ClusterView, *, is_local_fault: bool = False, inspect_
 
 
 def _evaluate_disputed(view: ClusterView) -> Quorum:
-    """Evaluate quorum with both the Raft configuration and the member list, and return the less tolerant result."""
+    """Evaluate quorum when the Raft configuration and the member list disagree about which members vote.
+
+    Both sets of voters are evaluated, and the result with the lower fault tolerance is returned.
+    """
     by_raft = decide_quorum(count_responses(view))
     by_list = decide_quorum(count_responses(replace(view, members=view.reported_members)))
     worse = by_raft
@@ -143,7 +149,8 @@ def _evaluate_disputed(view: ClusterView) -> Quorum:
 def may_be_electing(view: ClusterView) -> bool:
     """Return whether a leader election may be in progress.
 
-    Talos returns no member list during an election, so every queried endpoint then counts as a voting member.
+    If the member list is unavailable, as it is on Talos during an election, every queried endpoint is assumed to be a
+    voting member.
     """
     counts = count_responses(view)
     voters = len(view.reachable) + len(view.unreachable) if counts.voters is None else counts.voters
@@ -258,13 +265,17 @@ def _decide_with_quorum(counts: QuorumCounts) -> Quorum:
     tolerance = max(0, fault_tolerance(voters=counts.voters, healthy=healthy))
     rejection_note = f", {counts.rejecting} {counts.rejection_phrase}" if counts.rejecting else ""
     reason = (
-        f"{_format_voter_count(counts.agreeing, counts.voters)} {singular_or_plural(counts.agreeing, 'is', 'are')} active{rejection_note}, "
+        f"{_format_voter_count(counts.agreeing, counts.voters)} {singular_or_plural(counts.agreeing, 'is', 'are')} "
+        f"active{rejection_note}, "
         f"and quorum requires {needed}"
     )
     if counts.voters == 1:
         reason = "the only voting member is active"
     if counts.agreeing < needed:
-        reason = f"a linearizable read succeeded, but only {_format_voter_count(counts.agreeing, counts.voters)} responded in time"
+        reason = (
+            f"a linearizable read succeeded, but only {_format_voter_count(counts.agreeing, counts.voters)} responded "
+            "in time"
+        )
     verdict = QuorumVerdict.HELD if tolerance else QuorumVerdict.HELD_WITHOUT_TOLERANCE
     return _build_quorum(counts, verdict, reason, tolerance=tolerance)
 

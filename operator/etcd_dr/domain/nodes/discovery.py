@@ -1,7 +1,8 @@
 """Discovery of a cluster's nodes when the configuration does not list them.
 
-Member lists come from live members, from a node's database or from a snapshot manifest. A manifest can be forged, so
-only a plain hostname or IP address is taken from a member, never a username, a port or an ssh option.
+Node addresses are taken from a member list, which comes from a running member, a node's database or a snapshot
+manifest. Because a manifest can be forged, only a plain hostname or IP address is accepted from the list, never a
+username, a port or an ssh option.
 """
 
 from __future__ import annotations
@@ -47,9 +48,10 @@ class NodeClientFiles:
 
 @dataclass(frozen=True, slots=True)
 class NodeSetup:
-    """How one node runs etcd.
+    """A description of how etcd is set up on one node.
 
-    `location` is the static pod directory or the name of the unit. `client_files` are in order of preference.
+    `location` is the static pod directory or the name of the systemd unit. `client_files` lists the TLS files that a
+    client could use, in order of preference.
     """
 
     platform: Literal["static-pod", "systemd"]
@@ -111,7 +113,10 @@ def routable_hosts(urls: Iterable[str]) -> list[str]:
 
 
 def hosts_of(member: MemberListEntry) -> list[str]:
-    """Return a member's hosts. Client URLs come first, because peers may use a separate network."""
+    """Return the hostnames and IP addresses in a member's URLs.
+
+    Hosts from client URLs come first, because the peer URLs may be on a separate network.
+    """
     return routable_hosts((*member.client_urls, *member.peer_urls))
 
 
@@ -134,10 +139,11 @@ def shared_member_count(members: Iterable[MemberListEntry], others: Iterable[Mem
 
 
 def supersedes(live: Sequence[MemberListEntry], stored: Sequence[MemberListEntry]) -> bool:
-    """Return whether a live member list makes the stored one obsolete.
+    """Return whether the live member list should be used instead of a stored member list.
 
-    A live list is not always complete. After it loses its data, the first kubeadm node bootstraps a new cluster with
-    itself as the only member, while the other nodes may still have the data.
+    The live list is trusted only if it includes a majority of the stored members, because it can be incomplete. For
+    example, if the first kubeadm node loses its data, it bootstraps a new cluster with itself as the only member, while
+    the other nodes may still have the data.
     """
     return shared_member_count(stored, live) >= quorum_size(len(stored))
 

@@ -9,7 +9,7 @@ from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport
 WAL_BYTES = 64 << 20
 """The size of a WAL file, which etcd preallocates (server/storage/wal, SegmentSizeBytes)."""
 _OVERHEAD_FACTOR = 1.05
-"""Allows for the Raft snapshot file, directories and file system overhead."""
+"""A size multiplier that accounts for the Raft snapshot file, directories and file system overhead."""
 _IMAGE_BYTES = 2 << 30
 """The space for the container images that a wiped Talos node pulls onto /var during a restore.
 

@@ -23,9 +23,9 @@ _TOKEN_PATH = "server/token"  # noqa: S105 - a path, not a secret
 _FLAGS_OMITTED_FROM_RESET = ("--server", "--cluster-reset", "--etcd-s3", "--token", "--agent-token", "--vpn-auth")
 _JOIN_SETTING_PATTERN = "--server|K3S_URL=|^.?server.? *:"
 FETCH_WITH_REVISION_BUMP = "etcd-dr snapshot fetch --raised"
-"""The command that downloads a snapshot with a revision bump, which these distributions cannot apply themselves.
+"""The command that downloads a snapshot and bumps its revision.
 
-Callers append `--to FILE`.
+The distributions' own restore commands cannot bump the revision. Callers must append `--to FILE`.
 """
 
 
@@ -179,7 +179,8 @@ class DistributionServer:
             "Without this setting, the server bootstraps an empty cluster.",
             f"Run this command on {subject} (it does nothing if `server:` is not set):",
             ShellCommand(
-                f"grep -rqsE -e '{_JOIN_SETTING_PATTERN}' {distribution.join_config_paths} && {move_data}{self.start_command}"
+                f"grep -rqsE -e '{_JOIN_SETTING_PATTERN}' {distribution.join_config_paths} && "
+                f"{move_data}{self.start_command}"
             ),
         )
 
@@ -188,7 +189,8 @@ class DistributionServer:
     ) -> Iterator[str]:
         """Yield the manual steps for restoring a k3s or RKE2 cluster on this server.
 
-        `others` maps each other server to whether it has data. `fetch` must not include `--to`.
+        `others` indicates, for each of the other servers, whether it has etcd data. `fetch` is the command that
+        downloads the snapshot, without the `--to` option.
         """
         distribution = self.distribution
         prefix = f"{node}: " if node else ""
@@ -244,10 +246,10 @@ def server_from_command(command: Sequence[str]) -> DistributionServer | None:
 
 
 def server_from_path(path: str) -> DistributionServer | None:
-    """Infer a server from the path of its etcd data, certificates, token or snapshots.
+    """Identify a k3s, RKE2 or k0s server from the path of its etcd data, certificates, token or snapshots.
 
-    Returns None if the path matches no distribution. An ambiguous path under a custom root is attributed to RKE2,
-    because only RKE2 runs etcd as a separately visible pod.
+    Returns None if the path matches no distribution. A path under a custom data directory may match both k3s and RKE2.
+    In that case, RKE2 is assumed, because only RKE2 runs etcd as a separate pod.
     """
     candidates = []
     for distribution in (RKE2, K3S, K0S):
@@ -280,7 +282,10 @@ def server_from_unit(unit: str) -> DistributionServer | None:
 
 
 def with_settings(server: DistributionServer, settings: Iterable[Mapping[str, object]]) -> DistributionServer:
-    """Apply the server's configuration files. Later files override earlier files, and flags override all files."""
+    """Return a copy of `server` with the settings from its configuration files applied.
+
+    Later files override earlier files, and command-line flags override all files.
+    """
     options: dict[str, object] = {}
     for file_settings in settings:
         options |= {str(name).removesuffix("+"): value for name, value in file_settings.items()}

@@ -68,7 +68,10 @@ class EnvironmentDifference(StoredRecord):
 def compare_node_files(
     recorded: Sequence[NodeFingerprints], current: Sequence[NodeFingerprints], *, snapshot_id: str
 ) -> Iterator[EnvironmentDifference]:
-    """Yield differences in keys, CAs and flags between the snapshot and the current nodes, and among those nodes."""
+    """Compare the keys, CAs and flags recorded in a snapshot with those on the nodes, and yield differences.
+
+    Inconsistencies between the current nodes are reported as well.
+    """
     yield from _compare_token_keys(recorded, current, snapshot_id)
     yield from _compare_cas(recorded, current)
     yield from _compare_flags(recorded, current)
@@ -109,7 +112,8 @@ def _compare_token_keys(
             code="tokens.refused",
             summary=(
                 (
-                    f"the service account key on {_format_node_names(changed)} ({', '.join(paths)}) has changed since the "
+                    f"the service account key on {_format_node_names(changed)} ({', '.join(paths)}) has changed since "
+                    "the "
                     "snapshot was taken. API servers with the new key reject the existing tokens of pods and "
                     "Secrets with HTTP 401"
                 )
@@ -144,7 +148,8 @@ def _compare_token_keys_among(nodes: Sequence[NodeFingerprints]) -> Iterator[Env
             path = next(file.path for file in signer.token_keys if set(file.keys) & keys)
             yield EnvironmentDifference(
                 code="tokens.nodes_differ",
-                summary=f"{signer.node} signs tokens with a key ({path}) that the API server on {_format_node_names(rejecting)} "
+                summary=f"{signer.node} signs tokens with a key ({path}) that the API server on "
+                f"{_format_node_names(rejecting)} "
                 "does not accept, so pods get 401 errors from that API server",
                 before=hint(
                     "Install the same service account key pair on all control-plane nodes. Copy it from the node "
@@ -170,7 +175,8 @@ def _compare_cas(
         if changed:
             yield EnvironmentDifference(
                 code="authority.changed",
-                summary=f"the CA on {_format_node_names(changed)} ({path}) has changed since the snapshot was taken, so "
+                summary=f"the CA on {_format_node_names(changed)} ({path}) has changed since the snapshot was taken, "
+                "so "
                 f"{consequence}",
                 before=hint(
                     "If the node was reinstalled, create a plan that restores all of the snapshot's companion "
@@ -187,7 +193,8 @@ def _compare_cas(
             if mismatched:
                 yield EnvironmentDifference(
                     code="authority.nodes_differ",
-                    summary=f"the CA in {path} on {group[0].node} differs from the CA on {_format_node_names(mismatched)}, so "
+                    summary=f"the CA in {path} on {group[0].node} differs from the CA on "
+                    f"{_format_node_names(mismatched)}, so "
                     f"{consequence}",
                     before=hint(
                         "Install the same CA on all control-plane nodes. To compare the CAs, run this command on "
@@ -204,10 +211,10 @@ def _ca_keys(node: NodeFingerprints, path: str) -> frozenset[str]:
 def missing_keys_difference(
     node: str, path: str, names: Sequence[str], *, includes_write_key: bool, snapshot_id: str
 ) -> EnvironmentDifference:
-    """Return the difference for an EncryptionConfiguration that lacks some of the snapshot's keys.
+    """Describe an EncryptionConfiguration that lacks some of the snapshot's encryption keys.
 
-    `names` are the missing keys, such as `aescbc key1`. `includes_write_key` is true if one of them was encrypting new
-    objects when the snapshot was taken, in which case it is definitely required.
+    `names` lists the missing keys, such as `aescbc key1`. `includes_write_key` is true if a missing key was being used
+    to encrypt new objects when the snapshot was taken. Such a key is certain to be needed to read the restored data.
     """
     keys = f"the snapshot's encryption {singular_or_plural(len(names), 'key', 'keys')} {', '.join(names)}"
     unreadable = (
@@ -337,10 +344,12 @@ class MachineIdentity:
 def find_missing_nodes(
     resources: StaleKubernetesState, machines: Sequence[MachineIdentity]
 ) -> tuple[RecordedNode, ...]:
-    """Return the snapshot's control-plane nodes that match no current machine.
+    """Return the control-plane nodes in the snapshot that do not match any current machine.
 
-    The result is empty if an uninspected machine matches no node, because it could be any of them. It is also empty if
-    no node matches at all, because etcd may run on dedicated machines.
+    No nodes are returned in two inconclusive cases:
+
+    - A machine was not inspected and matches no node. That machine could be any of the nodes that appear to be missing.
+    - None of the nodes match a machine. etcd may be running on dedicated machines that are not Kubernetes nodes.
     """
     missing = tuple(node for node in resources.nodes if not any(machine.matches(node) for machine in machines))
     unidentified = [
@@ -390,13 +399,14 @@ def _stale_addresses_difference(keys: Sequence[str], *, removes_addresses: bool)
 
 
 def unavailable_webhooks_difference(webhooks: Sequence[BlockingWebhook]) -> EnvironmentDifference:
-    """Return the difference for unavailable admission webhooks that reject writes.
+    """Describe admission webhooks that will block writes after the restore because they are unavailable.
 
-    It is only informational, because the webhooks were already unavailable when the snapshot was taken.
+    The result is only informational, because the webhooks were already unavailable when the snapshot was taken.
     """
     return EnvironmentDifference(
         code="kubernetes.closed_webhooks",
-        summary=f"required admission webhooks are unavailable and block all matching writes: {describe_webhooks(webhooks)}",
+        summary="required admission webhooks are unavailable and block all matching writes: "
+        f"{describe_webhooks(webhooks)}",
         after=hint(
             "If writes are rejected, change failurePolicy from Fail to Ignore until the webhooks are running again:",
             fail_open_hint(webhooks),

@@ -13,10 +13,11 @@ from etcd_dr.errors import NodeFault
 COPY_DELETED_DATABASE = (
     "for f in /proc/$(pidof -s etcd)/fd/*; do case $(readlink $f) in *snap/db*) cp $f /root/etcd.db;; esac; done"
 )
-"""The command that copies a deleted database that a running etcd still has open.
+"""The command that copies a deleted database file while a running etcd still has it open.
 
-It must run before any snapshot attempt. etcd opens the file by path to send a snapshot, which fails or hangs up to
-3.5.16 and can crash etcd 3.4 (api/v3rpc/maintenance.go, Snapshot).
+Run this command before trying to take a snapshot. To send a snapshot, etcd reopens the database by its path. If the
+file was deleted, the request fails or hangs on releases up to 3.5.16, and can crash etcd 3.4 (api/v3rpc/maintenance.go,
+Snapshot).
 """
 _RECOVERY_PATH_MARKER = ".etcd-dr-"
 _BOOLEAN_FLAGS = ("force-new-cluster",)
@@ -39,10 +40,10 @@ def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class SettingsBySource:
-    """etcd's settings, grouped by source.
+    """etcd's settings, grouped into flags, environment variables and configuration file entries.
 
-    The source determines how a newer release handles an unknown setting. If --config-file is used, etcd ignores
-    environment variables and `variables` is empty.
+    They are kept separate because etcd handles an unknown setting differently depending on where it is set. If
+    --config-file is used, etcd ignores environment variables and `variables` is empty.
     """
 
     flags: Mapping[str, str] = field(default_factory=dict)
@@ -54,7 +55,7 @@ class SettingsBySource:
 class LaunchConfig:
     """A node's etcd startup configuration, read from its manifest, systemd unit or command line.
 
-    The name, directory and URL fields include etcd's defaults.
+    If the name, data directory or URLs are not configured, those fields contain etcd's default values.
     """
 
     member_name: str
@@ -66,7 +67,10 @@ class LaunchConfig:
     wal_dir: str | None = None
     """The dedicated WAL directory, or None if the WAL is in the data directory."""
     problem: str = ""
-    """The reason why etcd cannot be reconfigured to join as a learner, such as a wrapper script. Empty if it can."""
+    """The reason why etcd cannot be reconfigured to join as a learner, or an empty string if it can be.
+
+    One possible reason is that a wrapper script starts etcd.
+    """
     forces_new_cluster: str = ""
     """The location of --force-new-cluster, as `FILE, line N`. Empty if the flag is not set."""
     liveness_seconds: int | None = None

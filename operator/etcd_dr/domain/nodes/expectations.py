@@ -1,4 +1,7 @@
-"""A small, secret-free record of a snapshot's environment, collected while the database is unencrypted."""
+"""A small record of the environment that a snapshot depends on.
+
+The record contains no secrets. It is collected while the snapshot's database is available in unencrypted form.
+"""
 
 from __future__ import annotations
 

@@ -26,8 +26,9 @@ class OwnerState(StrEnum):
 class OwningController:
     """A controller or script that must be paused during a recovery.
 
-    `name` identifies the type of controller, and `title` describes the specific object. `harm` completes a sentence
-    that starts with the title. The pause and resume commands must run in order.
+    `name` identifies the type of controller, and `title` describes the specific object. `harm` describes how the
+    controller would interfere, and is worded to follow `title` in a sentence. The pause and resume commands must be run
+    in the listed order.
     """
 
     name: str
@@ -54,7 +55,8 @@ class OwningController:
             return advice
         return hint(
             advice,
-            f"etcd-dr cannot determine whether {self.title} is paused ({self.unknown_reason}). To confirm that you have "
+            f"etcd-dr cannot determine whether {self.title} is paused ({self.unknown_reason}). To confirm that you "
+            "have "
             "paused it, run:",
             ShellCommand(self.confirm_command),
         )
@@ -65,7 +67,7 @@ def pause_hints(owners: Iterable[OwningController]) -> tuple[str, ...]:
 
 
 def resume_hints(owners: Iterable[OwningController]) -> tuple[str, ...]:
-    """Return hints for resuming the controllers after a recovery, in the reverse of the order for pausing them."""
+    """Return hints for resuming the controllers after a recovery, starting with the one paused last."""
     hints = [
         hint(f"After all members are healthy, resume {owner.title}:", *map(ShellCommand, owner.resume_commands))
         for owner in owners

@@ -1,13 +1,14 @@
 """Platform-specific capabilities, commands and hints, with one class for each way of running etcd.
 
-Callers check a platform's attributes instead of its name, so that adding a platform does not affect them. The code that
-operates on nodes is in adapters/platforms.
+Callers check a platform's attributes instead of its name, so they need no changes when a platform is added. The code
+that operates on nodes is in adapters/platforms.
 
 Commands are quoted for pasting into a shell, with independent commands on separate lines. Use `ShellCommand` or
 `fill_hint` to include them in a hint.
 
-Restart commands can hang, so commands that run on a node use timeout(1). talosctl has no such limit, and the user's
-machine may lack timeout(1), as macOS does. `RESTART_KUBELET` therefore states how long to wait.
+Restart commands can hang, so those that run on a node are wrapped in timeout(1). talosctl runs on the user's machine,
+where timeout(1) may be missing, as on macOS. Because talosctl has no restart timeout of its own, the `RESTART_KUBELET`
+hint tells the user how long to wait.
 """
 
 from __future__ import annotations
@@ -114,7 +115,8 @@ class Platform:
     def defragment(self, endpoint: str) -> str:
         """Return the command that defragments one member.
 
-        With the default timeout of 5 seconds, etcdctl would exit early and the next defragmentation would overlap.
+        The command sets a long timeout. With the default of 5 seconds, etcdctl would exit before the member had
+        finished, and two members could end up being defragmented at the same time.
         """
         return self.etcdctl(endpoint, "defrag", "--command-timeout=10m")
 
@@ -141,7 +143,10 @@ class Platform:
         return self.etcdctl_on_any_member(f"downgrade {arguments}")
 
     def cancel_downgrade_on_3_5(self) -> str:
-        """Return the command that cancels a downgrade on etcd 3.5, whose bundled etcdctl lacks this subcommand."""
+        """Return the command that cancels a downgrade on etcd 3.5.
+
+        The command requires a newer etcdctl, because etcdctl 3.5 has no `downgrade` subcommand.
+        """
         return "etcdctl downgrade cancel"
 
     def remove_member(self, member_id: str) -> str:
@@ -166,9 +171,10 @@ class Platform:
         )
 
     def releases_with(self, release: str) -> str:
-        """Return a note that lists the distribution releases with an etcd version, such as ` (k3s 1.33.8 to 1.33.10)`.
+        """Return a parenthetical note that lists the distribution releases that include a given etcd version.
 
-        Only the first word of `release` is parsed. Returns an empty string if the platform can run any etcd version.
+        An example result is ` (k3s 1.33.8 to 1.33.10)`. The etcd version is the first word of `release`. Returns an
+        empty string if the platform can run any etcd version.
         """
         if self.supports_any_etcd_version:
             return ""
@@ -208,7 +214,7 @@ class Platform:
 
 
 class LocalPlatform(Platform):
-    """etcd runs as processes on the local machine, for demos and tests."""
+    """A platform that runs etcd as processes on the local machine, for demos and tests."""
 
     uses_local_files = True
     timings: ClassVar[Mapping[str, float]] = {
@@ -227,7 +233,10 @@ class LocalPlatform(Platform):
 
 
 class SystemdPlatform(Platform):
-    """etcd runs as a systemd unit. etcdctl commands rely on ETCDCTL_* variables for their TLS settings."""
+    """A platform that runs etcd as a systemd unit.
+
+    Its etcdctl commands take their TLS settings from the ETCDCTL_* environment variables.
+    """
 
     reload_command = "systemctl daemon-reload"
     start_etcd = "systemctl start --no-block etcd"
@@ -242,7 +251,10 @@ class SystemdPlatform(Platform):
 
 
 class StaticPodPlatform(Platform):
-    """etcd runs as a static pod. etcdctl commands run in the etcd container with kubeadm's certificates."""
+    """A platform that runs etcd as a static pod.
+
+    Its etcdctl commands run in the etcd container and use kubeadm's certificates.
+    """
 
     has_kubelet = True
     distribution = "Kubernetes"
@@ -324,7 +336,10 @@ class StaticPodPlatform(Platform):
 
 
 class StatefulSetPlatform(Platform):
-    """etcd runs as a StatefulSet. etcdctl commands run in a pod and rely on its ETCDCTL_* variables for TLS."""
+    """A platform that runs etcd as a StatefulSet.
+
+    Its etcdctl commands run in a pod and take their TLS settings from the pod's ETCDCTL_* environment variables.
+    """
 
     recreates_members = True
     inspection_timeout_seconds = 90.0  # The utility pod may need to pull an image and attach a volume.
@@ -369,7 +384,10 @@ class StatefulSetPlatform(Platform):
 
 
 class TalosPlatform(Platform):
-    """etcd runs as a Talos service. Hints suggest alternatives for operations that the Talos API lacks."""
+    """The Talos platform, which runs etcd as a system service.
+
+    If the Talos API does not support an etcd operation, the corresponding hint suggests an alternative.
+    """
 
     has_machine_api = True
     distribution = "Talos"
@@ -426,7 +444,10 @@ class TalosPlatform(Platform):
         )
 
     def promote_hint(self, member_id: str) -> str:
-        """Return a hint for rejoining a stuck learner, because the Talos API has no call to promote it."""
+        """Return a hint that explains how to remove a stuck learner and let it join the cluster again.
+
+        This workaround is needed because the Talos API has no call for promoting a learner.
+        """
         return hint(
             "Talos promotes a new learner automatically, but stops trying after ten minutes. After that timeout, "
             "the learner must rejoin the cluster. First, remove the member:",
@@ -458,7 +479,7 @@ class TalosPlatform(Platform):
 
 
 class K3sPlatform(Platform):
-    """etcd is embedded in the k3s server, which determines its version and settings."""
+    """The k3s platform, where etcd is embedded in the server and k3s determines its version and settings."""
 
     distribution = "k3s"
     supports_any_etcd_version = False
@@ -502,7 +523,7 @@ class K3sPlatform(Platform):
 
 
 class Rke2Platform(K3sPlatform):
-    """etcd is managed by RKE2. Unlike on k3s, stopping the unit leaves the etcd container running."""
+    """The RKE2 platform. Unlike on k3s, etcd keeps running when the server's systemd unit is stopped."""
 
     distribution = "RKE2"
     settings_location = "etcd-arg in /etc/rancher/rke2/config.yaml"

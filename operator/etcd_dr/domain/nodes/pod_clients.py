@@ -3,8 +3,9 @@
 A member's advertised URL is used only if it contains the pod's name. A shared Service URL or a pod IP address does not
 reliably identify a member, so it is replaced with the pod's DNS name in the headless Service.
 
-If a script starts etcd, literal flags in the script serve as a best guess. A wrong guess only causes a failed
-connection. This module does not match certificates to each other, because that requires the cryptography library.
+If a script starts etcd, the settings are guessed from the flags that appear literally in the script. At worst, a wrong
+guess causes the connection to fail. This module does not check which certificates belong together, because that would
+require the cryptography library.
 """
 
 from __future__ import annotations
@@ -36,8 +37,10 @@ class ResourceKeyRef(NamedTuple):
 
 
 def print_key_command(file: str) -> str:
-    """Return the kubectl command that prints a `ResourceKeyRef.display_name`, or an empty string for an ordinary
-    path.
+    """Return the kubectl command that prints the value of a Secret or ConfigMap key.
+
+    `file` identifies the key in the format of `ResourceKeyRef.display_name`. If `file` is an ordinary path instead, an
+    empty string is returned.
     """
     if (match := re.fullmatch(r"(secret|configmap)/(.+)/(.+)\[(.+)\]", file)) is None:
         return ""
@@ -72,7 +75,10 @@ class PodEtcd:
 
     @property
     def dns_names(self) -> list[str]:
-        """The pod's DNS names in the headless Service. The first resolves in any namespace and cluster domain."""
+        """The DNS names that the headless Service provides for the pod.
+
+        The first name can be resolved from any namespace, regardless of the cluster's DNS domain.
+        """
         short = f"{self.pod}.{self.statefulset.spec.get('serviceName') or self.statefulset.name}"
         namespace = self.statefulset.namespace
         return [f"{short}.{namespace}.svc", f"{short}.{namespace}.svc.cluster.local", f"{short}.{namespace}", short]

@@ -35,9 +35,10 @@ def liveness_seconds(container: Mapping[str, Any]) -> int | None:
 
 
 def member_liveness_seconds(report: StatefulSetReport, member_name: str) -> int | None:
-    """Return `liveness_seconds` for a member's pod, or the shortest limit if no pod has its name.
+    """Return how many seconds a member's database can be blocked before the kubelet restarts the member.
 
-    The limits come from the running pods, because a change to the template may not be rolled out yet.
+    If no pod has the member's name, the shortest limit among all pods is returned. The limits are read from the running
+    pods, because a change to the pod template may not have been rolled out yet.
     """
     if report.statefulset is None:
         return None

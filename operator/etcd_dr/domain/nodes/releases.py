@@ -99,7 +99,10 @@ def parse_minor(version: str | None) -> MinorVersion | None:
 
 
 def parse_upgrade_target(text: str, *, platform: Platform) -> UpgradeTarget:
-    """Resolve a `--to` value to an etcd version. Raises UsageError if it is invalid or unknown."""
+    """Determine the target etcd version from the value of the `--to` option.
+
+    Raises UsageError if the value is invalid or refers to an unknown release.
+    """
 
     def usage_error(message: str, next_step: str) -> UsageError:
         return UsageError(message, subject=f"--to {text[:60]}", next_step=next_step)

@@ -85,15 +85,16 @@ _REJECTED_VALUES: Mapping[tuple[int, int], frozenset[tuple[str, str, EtcdSetting
         ("v2-deprecation", "not-yet", written) for written in (EtcdSettingSource.FLAG, EtcdSettingSource.VARIABLE)
     ),
 }
-"""Values that prevent a minor version from starting, although the setting itself still exists."""
+"""For each etcd minor version, the values that it rejects at startup for settings that it still supports."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemovedSetting:
     """A configured setting that the target etcd version no longer supports.
 
-    `successor` is the setting that replaces it, if any. A removed flag prevents startup regardless of its value. etcd
-    ignores a removed environment variable with a warning, and a removed configuration file key silently.
+    `successor` is the setting that replaces it, if any. A removed flag prevents etcd from starting, regardless of its
+    value. A removed environment variable only causes a warning, and a removed configuration file key is silently
+    ignored.
     """
 
     name: str
@@ -122,9 +123,10 @@ class RemovedSetting:
 
 
 def find_removed_settings(settings: SettingsBySource, minors: Sequence[tuple[int, int]]) -> tuple[RemovedSetting, ...]:
-    """Return the configured settings that are removed in any of the given minor versions.
+    """Return the configured settings that are removed in any of the given etcd minor versions.
 
-    A disabled setting with no replacement is harmless unless it is a flag, so it is reported only in that case.
+    An environment variable or configuration file key is not reported if it is disabled and has no replacement, because
+    it is harmless. A removed flag is always reported, because it prevents etcd from starting.
     """
     sources = (
         (EtcdSettingSource.FLAG, settings.flags),

@@ -119,7 +119,7 @@ class HostCertificate:
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """The result of inspecting one node. A recovery collects fewer fields than `doctor`."""
+    """The result of inspecting one node. Some fields are set only by `doctor`, and not during a recovery."""
 
     # Connection
     name: str
@@ -141,7 +141,10 @@ class NodeReport:
 
     # etcd configuration
     etcd: LaunchConfig | None = None
-    """The startup configuration, or None if unknown. In that case, do not assume etcd's defaults."""
+    """etcd's startup configuration, or None if it is unknown.
+
+    None does not mean that etcd uses its default settings.
+    """
     etcd_version: str | None = None
     unknown_reason: str = ""
     """The reason why the startup configuration could not be determined."""
@@ -198,9 +201,11 @@ class NodeReport:
     def from_talos(cls, talos: TalosReport) -> NodeReport:
         """Convert Talos API results to a platform-independent report.
 
-        Fields whose queries failed stay unset, and `unknown_reason` lists the errors. The etcd cluster ID is not
-        available. adapters/talos identifies a cluster by its CA instead, which a recovery does not change, so that
-        identifier cannot distinguish old data from restored data.
+        If a query failed, the corresponding fields are left unset, and `unknown_reason` lists the error.
+
+        The etcd cluster ID is left unset because Talos does not report it. The identifier that adapters/talos derives
+        from the cluster's CA is not a substitute. It stays the same after a recovery, so it cannot distinguish old data
+        from restored data.
         """
         launch = talos.launch
         mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")

@@ -86,9 +86,10 @@ class StatefulSet:
 
     @property
     def saved_state(self) -> dict[str, Any]:
-        """The state saved in the recovery annotation.
+        """The state that a recovery saved in an annotation on the StatefulSet.
 
-        `updateStrategy` is the original update strategy. `ran` records which pods were running, for each recovery.
+        The `updateStrategy` key contains the original update strategy. The `ran` key records which pods were running at
+        the time of each recovery.
         """
         return recovery_annotation(self.document)
 
@@ -116,7 +117,7 @@ class StatefulSet:
 
     @property
     def has_bitnami_script(self) -> bool:
-        """Whether Bitnami's script starts etcd, using only settings that etcd can also read without the script."""
+        """Whether etcd is started by Bitnami's script and has no settings that only that script understands."""
         container = self.container
         names = {entry["name"] for entry in container.get("env") or ()}
         is_plain = not (container.get("command") or container.get("args") or any("ETCD_CFG_" in name for name in names))
@@ -168,9 +169,10 @@ class StatefulSet:
         return volume_name in self.pvc_names("") or any(kind in volume for kind in ("secret", "configMap", "projected"))
 
     def keys_at(self, path: str, environment: Mapping[str, str]) -> list[tuple[str, str, str]]:
-        """Return the kind, name and key of each Secret or ConfigMap entry that may provide a file in etcd's container.
+        """Return the Secret and ConfigMap entries that may be mounted at `path` in the etcd container.
 
-        There can be several candidates, because a projected volume does not specify which source has which key.
+        Each entry is a (kind, name, key) tuple. There can be several candidates, because a projected volume does not
+        specify which of its sources contains which key.
         """
         path = posixpath.normpath(path)
         mount = self.mount_for_path(path) if path.startswith("/") else None
@@ -190,7 +192,10 @@ class StatefulSet:
         return candidates
 
     def _has_bitnami_config_file(self, values: ReferencedData, environment: Mapping[str, str]) -> bool:
-        """Return whether Bitnami's configuration file is mounted. An unreadable ConfigMap is assumed to contain it."""
+        """Return whether Bitnami's etcd configuration file is mounted in the container.
+
+        If a ConfigMap that could provide the file is unreadable, the file is assumed to exist.
+        """
         if not self.has_bitnami_script:
             return False
         candidates = self.keys_at(BITNAMI_CONFIG_FILE, environment)
@@ -239,7 +244,10 @@ class StatefulSet:
     def _variables(
         self, container: Document, pod: str, values: ReferencedData, running: Document
     ) -> Iterator[tuple[str, str]]:
-        """Yield the container's environment variables in the kubelet's order, skipping unresolvable variables."""
+        """Yield the container's environment variables in the order in which the kubelet evaluates them.
+
+        Variables whose values cannot be determined are skipped.
+        """
         for source in container.get("envFrom") or ():
             for kind in ("configMap", "secret"):
                 data = values.get((kind, source.get(f"{kind}Ref", {}).get("name", "")), {})

@@ -30,8 +30,8 @@ ETCD_VOLUME = "ETCD"
 RECOVERABLE_STATES = ("Preparing", "Failed", "Finished")
 """The states of the etcd service that allow a restore into an empty data directory.
 
-They mean, in order, that etcd has not started, found no cluster within 30 minutes, or never joined (Talos:
-internal/app/machined, etcd service).
+`Preparing` means that etcd has not started, `Failed` means that it found no cluster within 30 minutes, and `Finished`
+means that it never joined a cluster (Talos: internal/app/machined, etcd service).
 """
 SETTLED_STAGES = ("booting", "running")
 _STABLE_AFTER = timedelta(minutes=10)
@@ -76,10 +76,10 @@ ROLES_BY_CALL: dict[str, tuple[TalosRole, ...]] = {
 
 
 def missing_role(call: str, granted_roles: Sequence[str], *, is_sensitive: bool = False) -> TalosRole:
-    """Return the least privileged role that would permit a denied call.
+    """Return the least privileged Talos role that would permit an API call that was denied.
 
-    Roles that the client already has are skipped, because older Talos releases require higher roles. Set `is_sensitive`
-    for resources that only administrators can read.
+    Roles that the client already has are skipped even if they normally permit the call, because an older Talos release
+    may require a more privileged role. Set `is_sensitive` for resources that only administrators can read.
     """
     roles = _ADMIN if is_sensitive else ROLES_BY_CALL.get(call, _READER)
     return next((role for role in roles if role not in granted_roles), TalosRole.ADMIN)
@@ -325,9 +325,9 @@ class TalosReport:
 
 
 def is_time_synced(status: object) -> bool | None:
-    """Return whether a node's TimeStatus allows a bootstrap, or None if unknown.
+    """Return whether a node's clock is synchronized according to its TimeStatus, or None if unknown.
 
-    A node with time synchronization disabled counts as synchronized.
+    If time synchronization is disabled, the result is True, because Talos also allows a bootstrap in that case.
     """
     time_status = mapping_or_empty(status)
     if time_status.get("syncDisabled"):
@@ -351,7 +351,10 @@ def extra_flags(spec: object) -> tuple[str, ...]:
 
 
 def _extra_argument(spec: object, name: str) -> str:
-    """Return a value from cluster.etcd.extraArgs. Since Talos 1.13, there can be several, and the last one applies."""
+    """Return the value of an argument in cluster.etcd.extraArgs, or an empty string if it is not set.
+
+    Since Talos 1.13, an argument can have several values. In that case, the last value is returned.
+    """
     value = mapping_or_empty(mapping_or_empty(spec).get("extraArgs")).get(name)
     if isinstance(value, dict):
         value = value.get("values")

@@ -53,10 +53,10 @@ class ObjectBody:
         return next(_values_at(self.content, path), None) is not None
 
     def text(self, *path: ObjectField) -> str:
-        """Return the string at a path, or an empty string if it is absent.
+        """Return the string at a field path, or an empty string if the field is absent.
 
-        The result is also empty if an intermediate field is not a message. For example, field 2 is usually the spec,
-        but in a StorageClass it is the provisioner name.
+        The result is also empty if the path leads through a field that is not a nested message. For example, protobuf
+        field 2 is the spec in most kinds, but in a StorageClass it is a plain string that names the provisioner.
         """
         try:
             return next(self._texts(path), "")
@@ -118,10 +118,11 @@ class ObjectBody:
         return ObjectBody(_update_at(self.content, path, remove))
 
     def with_value(self, *path: ObjectField, value: Any, field_numbers: Mapping[str, int] | None = None) -> ObjectBody:
-        """Return a copy with the field at a path set to a string, a number, or a list of strings or objects.
+        """Return a copy in which the field at `path` is set to `value`.
 
-        For objects, `field_numbers` gives the protobuf number of each field, and unlisted fields are dropped. The last
-        field of the path is created if necessary.
+        `value` can be a string, a number, a list of strings or a list of mappings. For a list of mappings,
+        `field_numbers` gives the protobuf field number of each key, and keys without a number are dropped. The last
+        field of the path is created if it does not exist.
         """
         if field_numbers is not None:
             value = [{name: item[name] for name in field_numbers if item.get(name) is not None} for item in value]

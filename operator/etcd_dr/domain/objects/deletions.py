@@ -35,7 +35,10 @@ _KEY_CACHE_SIZE = 20_000
 _TimeSample = tuple[int, datetime, bool]
 """A revision, a timestamp read from the object written at that revision, and whether the timestamp may be stale."""
 _TIMED_DELETIONS = ("namespaces", CRD_RESOURCE, "persistentvolumeclaims")
-"""Resource types whose `deletionTimestamp` is the time of the request. On a pod, that field is a future deadline."""
+"""Resource types whose `deletionTimestamp` is the time at which the deletion was requested.
+
+Pods are excluded because their `deletionTimestamp` is a deadline in the future.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +111,11 @@ def find_recent_deletions(changes: Iterable[KeyVersion], *, keys: ClusterKeys = 
 
 
 def estimate_revision_times(changes: Iterable[KeyVersion], *, keys: ClusterKeys) -> RevisionTimes:
-    """Estimate revision times like `find_recent_deletions`, but save memory by not tracking deletions."""
+    """Estimate the time at which each revision was written.
+
+    `find_recent_deletions` makes the same estimate, but this function uses less memory because it does not track
+    deletions.
+    """
     parse_key = lru_cache(_KEY_CACHE_SIZE)(keys.parse_key)
     samples = [
         sample
@@ -120,10 +127,11 @@ def estimate_revision_times(changes: Iterable[KeyVersion], *, keys: ClusterKeys)
 
 
 def _merge_older_version(deletion: ObjectDeletion, change: KeyVersion) -> ObjectDeletion:
-    """Update a key's most recent deletion with the next older version of that key.
+    """Return a key's deletion record, updated with the next older version of that key.
 
-    A `start_revision` of 0 means that no deletion has been found yet. If a deletion has been found and `change`
-    predates it, the same instance is returned, and the caller can skip older versions.
+    The caller passes the versions from newest to oldest to find where the most recent deletion started.
+    `deletion.start_revision` is 0 until a deletion is found. If `change` was written before that deletion started,
+    `deletion` is returned unchanged, and the caller can skip the remaining versions.
     """
     value = change.value or b""
     obj = read_object(change.key, value) if may_be_terminating(value) else None
@@ -142,9 +150,10 @@ def _merge_older_version(deletion: ObjectDeletion, change: KeyVersion) -> Object
 
 
 def _build_time_index(samples: Iterable[_TimeSample]) -> RevisionTimes:
-    """Build a time index from samples in revision order, discarding stale timestamps.
+    """Build an index of revision times from samples that are sorted by revision.
 
-    A namespace that is stuck terminating is written repeatedly with its original `deletionTimestamp`.
+    A sample that is marked as possibly stale is discarded if its timestamp is earlier than the previous one. Such
+    samples occur when a namespace is stuck terminating, because every update repeats its original `deletionTimestamp`.
     """
     accepted: list[tuple[int, datetime]] = []
     for revision, timestamp, may_be_stale in samples:
@@ -196,9 +205,11 @@ def find_parent_deletions(
 def _link_cascading_deletions(
     deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys
 ) -> Mapping[bytes, ObjectDeletion]:
-    """Move the restore revision of cascade-deleted objects to before the deletion of their namespace or CRD.
+    """Return the deletions, with each cascading deletion linked to the namespace or CRD that caused it.
 
-    Later versions are unsuitable because controllers modify objects that are about to be deleted.
+    An object that was deleted this way is restored from the last revision before the deletion of its namespace or CRD
+    started. Later versions of the object are unsuitable, because controllers modify objects that are about to be
+    deleted.
     """
     adjusted = dict(deletions)
     parents = index_parent_deletions(deletions, keys)

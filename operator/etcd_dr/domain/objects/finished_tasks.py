@@ -94,13 +94,15 @@ _BUILD = ("build.openshift.io", "Build")
 
 
 def completion_evidence(obj: StoredObject) -> str:
-    """Return evidence that the object is a finished task, such as `status.phase: Succeeded`, or an empty string.
+    """Return the field that shows that the object is a finished task, such as `status.phase: Succeeded`.
 
-    A restored object has no status, so its controller would run the task again.
+    Returns an empty string if the object is not a finished task. Restoring a finished task needs approval, because the
+    restored object has no status and its controller would run the task again.
 
-    Custom resources are classified heuristically. Long-running resources can also fail, so `Failed` counts only if the
-    kind or a start time suggests a task. Other ambiguous cases count as finished, because an unnecessary approval is
-    cheaper than running a migration twice.
+    Custom resources are classified heuristically. Long-running resources can also fail, so a `Failed` object counts as
+    finished only if its kind or the presence of a start time suggests that it is a task. Other ambiguous objects count
+    as finished, because asking for approval unnecessarily is less harmful than running a task such as a migration
+    twice.
     """
     if obj.builtin_kind:
         return _job_completion(obj) if obj.builtin_kind == "Job" else ""

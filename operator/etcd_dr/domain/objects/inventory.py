@@ -58,9 +58,10 @@ class ObjectCollection(NamedTuple):
 
     @property
     def stable_key(self) -> tuple[str, str, str, str]:
-        """An identifier that does not change when encryption at rest is enabled.
+        """An identifier for this collection that stays the same when encryption at rest is enabled.
 
-        The kind and group of an encrypted object are inferred from its etcd key, which omits built-in groups.
+        The identifier omits the kind and any built-in API group. An encrypted object can be identified only by its etcd
+        key, which contains neither.
         """
         return self.prefix, self.namespace, self.resource, "" if is_built_in_group(self.group) else self.group
 
@@ -82,9 +83,10 @@ def count_objects(live: Iterable[tuple[bytes, memoryview]]) -> ObjectCounts:
 def count_folders(
     live: Iterable[tuple[bytes, memoryview]], *, on_unreadable: Callable[[bytes], object] = lambda _: None
 ) -> Iterator[tuple[ObjectCollection, int]]:
-    """Yield the collection and object count of each folder, which is the part of a key before its last slash.
+    """Group the keys by folder, and yield each folder's `ObjectCollection` and number of objects.
 
-    Only a sample of each folder is decoded. The folder is skipped if no sampled value is readable.
+    A key's folder is the part before its last slash. Only a few values in each folder are decoded. If none of those
+    values is readable, the folder is skipped.
     """
     counts: dict[bytes, int] = {}
     samples = PackedRows[tuple[bytes, str, str, str, str]]()
@@ -197,10 +199,11 @@ def rank_affected_namespaces(lost: Mapping[str, int]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotObjects:
-    """The object counts of the latest snapshot, and the losses since the previous snapshot.
+    """The object counts of the latest snapshot, and the objects lost since the previous snapshot.
 
-    `counts` is None if counting failed. `since` is the time of the previous snapshot, or None if that snapshot has no
-    counts. In that case, `most_affected_namespaces` is derived from etcd's recent history instead.
+    `counts` is None if counting failed. `since` is the time of the previous snapshot. If the previous snapshot has no
+    counts to compare with, `since` is None, and `most_affected_namespaces` is derived from the recent deletions in
+    etcd's history.
     """
 
     snapshot_id: str
@@ -214,7 +217,10 @@ class SnapshotObjects:
 
     @property
     def is_kubernetes(self) -> bool:
-        """False only if counting succeeded and found no current or recently lost Kubernetes objects."""
+        """Whether the snapshot may belong to a Kubernetes cluster.
+
+        This is False only if the objects were counted successfully, none were found, and none were recently lost.
+        """
         return self.counts is None or bool(self.counts) or bool(self.vanished)
 
     @property

@@ -53,14 +53,15 @@ class PlannedObject:
     replaced_uid: str = ""
     """The UID of the live object that the user agreed to delete first, or an empty string."""
     only_binds: bool = False
-    """Whether to leave the existing PVC unchanged and only bind its volume to it."""
+    """Whether the restore only binds the volume to the existing PVC, without changing the PVC itself."""
     is_awaiting_deletion: bool = False
     keeps_replicas: bool = False
     """Whether to keep the live replica count because an autoscaler controls it."""
     compared_version: str = ""
     """The `resourceVersion` of the live object at planning time, or an empty string if it did not exist.
 
-    The restore overwrites a newer version only if the differences still match those shown to the user.
+    If the live object has changed since planning, it is overwritten only if its differences from the stored object are
+    still the ones that the user was shown.
     """
     differences: tuple[FieldChange, ...] = ()
     allows_new_addresses: bool = False
@@ -121,9 +122,10 @@ class ObjectRestoreResult:
 
 
 def prerequisites_of(obj: StoredObject) -> tuple[ObjectIdentity, ...]:
-    """Return the objects that must exist first.
+    """Return the identities of the objects that must exist before `obj` can be created.
 
-    A prerequisite that does not apply has a name that matches no object.
+    The result can include identities that match no real object. For example, a cluster-scoped object gets a Namespace
+    identity with an empty name.
     """
     priority = obj.body.text(SPEC, _PRIORITY_CLASS) if obj.builtin_kind == "Pod" else ""
     return (
@@ -146,9 +148,9 @@ def owner_identities(obj: StoredObject) -> Iterator[ObjectIdentity]:
 
 
 def split_into_waves(plan: Iterable[PlannedObject]) -> list[list[PlannedObject]]:
-    """Split a plan into waves, so that each object depends only on objects in earlier waves.
+    """Split a restore plan into batches, so that each object depends only on objects in earlier batches.
 
-    `plan` must be ordered by `sort_for_creation`, which also breaks ownership cycles.
+    `plan` must already be sorted with `sort_for_creation`, which also breaks ownership cycles.
     """
     positions: dict[ObjectIdentity, tuple[int, int]] = {}
     adopted: defaultdict[str, list[ObjectIdentity]] = defaultdict(list)
@@ -173,8 +175,8 @@ def split_into_waves(plan: Iterable[PlannedObject]) -> list[list[PlannedObject]]
 class DryRunResult:
     """The result of creating one object in a dry run.
 
-    `is_rejected` is true only if the server rejected the object in its own namespace. A failure in a substitute
-    namespace may be caused by that namespace's quotas or policies.
+    If the object's namespace is missing, the dry run uses a substitute namespace. A failure there does not set
+    `is_rejected`, because it may be caused by the quotas or policies of the substitute namespace.
     """
 
     message: str
@@ -185,8 +187,9 @@ class DryRunResult:
 class ObjectRestoreReport:
     """The plan and results of an object restore.
 
-    `missing_contents` maps the KIND/NAME of a namespace or CRD to its objects that were not selected and remain
-    missing. `repeated_flags` holds the source and credential options to include in suggested commands.
+    For each namespace or CRD, identified as KIND/NAME, `missing_contents` records the objects that belong to it but are
+    still missing because they were not selected. `repeated_flags` contains the source and credential options to include
+    in suggested commands.
     """
 
     source_label: str
@@ -196,7 +199,10 @@ class ObjectRestoreReport:
     dry_run_results: Mapping[ObjectIdentity, DryRunResult] = field(default_factory=dict)
     repeated_flags: str = ""
     not_found: Mapping[str, str] = field(default_factory=dict)
-    """Maps each KIND/NAME that was not found to command arguments that search older data, or to an empty string."""
+    """Maps each KIND/NAME that was not found to the command arguments for searching for it in older data.
+
+    The value is empty if no such search is suggested.
+    """
 
     def with_kubectl_options(self, options: str) -> ObjectRestoreReport:
 
@@ -222,10 +228,10 @@ class ObjectRestoreReport:
 
     @property
     def exit_status(self) -> int:
-        """The exit status: 0 on success, 75 if retrying later is enough, or 1 if the user must intervene.
+        """The exit status: 0 on success, 75 if the user should retry later, or 1 if the user must intervene.
 
-        Objects that already exist or that a controller recreates are not failures, so repeating a successful restore
-        also exits with 0.
+        An object does not count as a failure if it already exists or if a controller will recreate it. Repeating a
+        successful restore therefore also exits with 0.
         """
         outcomes = {result.outcome for result in self.results}
         # A completed object can still need attention, for example a PVC that was recreated on an empty volume.

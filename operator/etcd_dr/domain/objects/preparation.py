@@ -83,7 +83,11 @@ def prepare_for_create(obj: StoredObject, *, live_owner_uids: Container[str]) ->
 
 
 def with_temporary_name(obj: StoredObject, *, token: str, namespace: str = FALLBACK_NAMESPACE) -> StoredObject:
-    """Return a copy named after `token`, for a dry run when the original name is taken or its namespace is missing."""
+    """Return a copy of the object with the temporary name `etcd-dr-<token>`, for use in a dry run.
+
+    A namespaced object is also moved to `namespace`. The copy is needed if the original name is already taken or the
+    original namespace does not exist.
+    """
     body = prepare_for_create(obj, live_owner_uids=()).body.with_value(METADATA, NAME, value=f"etcd-dr-{token}")
     if obj.builtin_kind == "Job" and not body.is_true(SPEC, _MANUAL_SELECTOR):
         # The API server rejects job-name labels that differ from the Job's name, and adds them if they are missing.
@@ -154,8 +158,9 @@ def with_empty_volume(obj: StoredObject) -> StoredObject:
 def waits_for_volume(obj: StoredObject, live: Mapping[str, Any]) -> bool:
     """Return whether the live PVC is unbound and should be bound to its original volume.
 
-    This is false if a new volume is being provisioned. Otherwise, the original volume would refer to a PVC that is
-    bound elsewhere, and Kubernetes could then assign it to any other PVC.
+    Returns False if a new volume is already being provisioned for the PVC. Reserving the original volume would be
+    unsafe in that case, because once the PVC is bound to the new volume, Kubernetes could assign the original volume to
+    any other PVC.
     """
     name = obj.body.text(SPEC, VOLUME_NAME)
     spec = live.get("spec") or {}
@@ -190,8 +195,9 @@ def is_ip_family_error(message: str) -> bool:
 def is_address_error(message: str) -> bool:
     """Return whether an API error means that a Service's IP or port is already allocated or out of range.
 
-    The HTTP status is not sufficient, because it is normally 422 but is 500 for a health check port. This was tested on
-    Kubernetes 1.20. For 1.37, see service/storage/alloc.go.
+    The function checks the error message because the HTTP status varies. The status is normally 422, but it is 500 if
+    the problem is a health check port. This behavior was observed on Kubernetes 1.20. The corresponding code in 1.37 is
+    in service/storage/alloc.go.
     """
     return is_ip_family_error(message) or _ADDRESS_ERROR.search(message) is not None
 

@@ -1,9 +1,11 @@
 """Converts stored objects to readable manifests, compares them and masks their secrets.
 
-Custom resources are stored as JSON and need no schema. The only protobuf kinds decoded locally are ConfigMap and
-Secret, which are simple and often needed while the API server is down. Local decoding also keeps Secrets away from
-admission webhooks and the audit log, which a server-side dry run would not. If no API server can decode another kind,
-it is displayed by protobuf field number.
+Custom resources are stored as JSON, so they can be decoded without a schema. Among the protobuf kinds, only ConfigMaps
+and Secrets are decoded locally, because they are simple and are often needed while the API server is down. Decoding
+Secrets locally also avoids exposing them to admission webhooks and the audit log.
+
+All other kinds are decoded by an API server in a dry run. If no API server can decode an object, its fields are
+displayed with their protobuf numbers instead of names.
 """
 
 from __future__ import annotations
@@ -135,8 +137,9 @@ def prepare_for_apply(
 ) -> tuple[dict[str, Any], tuple[str, ...]]:
     """Return a manifest that is safe for `kubectl apply`, and the paths of the fields that were removed.
 
-    For example, a reference to a deleted owner would cause the new object to be garbage collected. Set
-    `needs_addresses` if a Service's original addresses are no longer available.
+    Fields are removed if applying them would cause problems. For example, a reference to a deleted owner would cause
+    the new object to be garbage collected. Set `needs_addresses` if a Service needs new addresses because its original
+    ones are no longer available.
     """
     original = convert_crd_to_v1(document) if obj.builtin_kind == "CustomResourceDefinition" else document
     prepared = prepare_for_create(obj.with_body(ObjectBody(original)), live_owner_uids=())
@@ -293,7 +296,10 @@ def _mask_strings(value: Any, *, mask_all: bool, path: Sequence[int] = ()) -> An
 
 
 def mask_secrets(document: Document) -> dict[str, Any]:
-    """Return a copy with Secret data masked, including potential secrets in objects decoded without a schema."""
+    """Return a copy of the manifest in which Secret data is replaced with placeholders.
+
+    If the object was decoded without a schema, values that might be secrets are masked as well.
+    """
     if _RAW_PROTOBUF_KEY in document:
         return {_RAW_PROTOBUF_KEY: _mask_raw_protobuf(document[_RAW_PROTOBUF_KEY])}
     if document.get("kind") != "Secret":

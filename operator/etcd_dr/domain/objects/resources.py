@@ -33,7 +33,11 @@ _MOVED_KINDS = {
     }
 }
 _PREFERRED_VERSIONS = {"CustomResourceDefinition": "v1"}
-"""Versions to prefer over the storage version. Kubernetes 1.16 to 1.21 serve v1beta1, but it rejects some v1 CRDs."""
+"""The API version to use for a kind instead of the version in which it is stored.
+
+CRDs are stored as v1beta1. Kubernetes 1.16 to 1.21 still serve that version, but its validation rejects some CRDs that
+are valid in v1.
+"""
 _PER_VERSION_FIELDS = ("subresources", "additionalPrinterColumns")
 _INCOMPATIBLE_VERSIONS = frozenset(
     (
@@ -229,7 +233,11 @@ def _backend_v1(raw: bytes) -> bytes:
 
 
 def _devices_v1(kind: str, body: ObjectBody) -> ObjectBody:
-    """Convert a resource.k8s.io object to v1 by nesting requests under `exactly` and inlining each device's `basic`."""
+    """Convert a resource.k8s.io object to v1.
+
+    The details of each device request move into the `exactly` field. The contents of each device's `basic` field move
+    up into the device itself.
+    """
     if kind in _REQUEST_PATHS:
         return ObjectBody(
             rewrite_fields(body.content, _REQUEST_PATHS[kind], lambda request: _request_v1(_require_message(request)))

@@ -32,7 +32,8 @@ _CONTROLLERS = frozenset(
 )
 """Built-in kinds whose controllers recreate the objects that they own.
 
-Custom resources are excluded because operators store generated passwords in their owned objects.
+Custom resources are not listed, because the objects that they own can contain generated passwords that an operator
+could not recreate.
 """
 _NEVER_RESTORED = {
     "events": "events are not restored",
@@ -64,8 +65,9 @@ _CREATION_ORDER = (
 )
 """The stages in which resource types are created. The empty stage covers all unlisted types.
 
-ReplicaSets precede Deployments, which adopt existing ReplicaSets and otherwise create new ones. Quotas and webhooks
-come last. A quota could reject previously admitted objects, and a webhook could block its own backend.
+ReplicaSets are created before Deployments, so that each Deployment adopts its ReplicaSets instead of creating new ones.
+Quotas and webhooks come last, because a quota could reject objects that were previously admitted, and a webhook could
+block the creation of the pods that serve it.
 """
 _STAGE_BY_RESOURCE = {resource: stage for stage, resources in enumerate(_CREATION_ORDER) for resource in resources}
 _DEFAULT_STAGE = _CREATION_ORDER.index(())
@@ -81,7 +83,10 @@ class RestoreApproval(StrEnum):
 
 
 def reason_to_skip(obj: StoredObject, *, has_selector: Callable[[str, str], bool]) -> str:
-    """Return why the object is skipped, or an empty string. `has_selector` takes a Service's namespace and name."""
+    """Return the reason why the object should not be restored, or an empty string if it should be.
+
+    `has_selector` takes a Service's namespace and name, and returns whether that Service has a pod selector.
+    """
     if obj.builtin_resource in _NEVER_RESTORED and not (obj.builtin_resource == "endpointslices" and not obj.owners):
         return _NEVER_RESTORED[obj.builtin_resource]
     controller = obj.controller
@@ -123,7 +128,11 @@ def creation_stage(obj: StoredObject) -> int:
 
 
 def sort_for_creation(objects: Iterable[StoredObject]) -> list[StoredObject]:
-    """Sort objects by creation stage, with owners before their dependents and after the objects that they adopt."""
+    """Return the objects in the order in which they should be created.
+
+    Objects are sorted by resource type, and an owner normally comes before its dependents. However, an object that its
+    owner will adopt comes before that owner.
+    """
     staged = sorted(objects, key=lambda item: (creation_stage(item), item.identity))
     by_uid = {item.uid: item for item in staged if item.uid}
     adopted: defaultdict[str, list[StoredObject]] = defaultdict(list)  # keyed by the adopting owner's UID
@@ -134,7 +143,11 @@ def sort_for_creation(objects: Iterable[StoredObject]) -> list[StoredObject]:
     ordered: dict[ObjectIdentity, StoredObject] = {}
 
     def visit(obj: StoredObject, *visiting: str) -> None:
-        """Add an object after its dependencies. `visiting` holds the UIDs on the current path, to break cycles."""
+        """Append the object's dependencies to the result, followed by the object itself.
+
+        `visiting` contains the UIDs of the objects that are currently being visited, which prevents infinite recursion
+        on ownership cycles.
+        """
         if obj.identity in ordered or obj.uid in visiting:
             return
         owners = [] if is_adopted(obj) else [by_uid[owner.uid] for owner in obj.owners if owner.uid in by_uid]
@@ -148,10 +161,11 @@ def sort_for_creation(objects: Iterable[StoredObject]) -> list[StoredObject]:
 
 
 def is_adopted(obj: StoredObject) -> bool:
-    """Return whether the object should be created first, without owner references, for its owner to adopt.
+    """Return whether the object should be created before its owner, so that the owner can adopt it.
 
-    A StatefulSet or database operator adopts existing unowned PVCs, and would otherwise create new ones with empty
-    volumes. Other backup tools restore PVCs the same way.
+    Such an object is created without owner references. For example, a StatefulSet or database operator adopts existing
+    PVCs that have no owner. If the PVCs did not exist yet, it would create new ones with empty volumes. Other backup
+    tools restore PVCs the same way.
     """
     if obj.builtin_kind == "PersistentVolumeClaim":
         return any(owner.kind != "Pod" for owner in obj.owners)

@@ -66,7 +66,10 @@ _BUILTIN_RESOURCES = frozenset(
         "statefulsets",
     ]
 )
-"""Names that refer to a built-in type unless qualified. As in kubectl, `service` does not match a Knative Service."""
+"""Resource names that refer to a built-in type unless an API group is specified.
+
+As in kubectl, `service` does not match a Knative Service.
+"""
 _CRD_RESOURCE = "customresourcedefinitions"
 _VERSION = re.compile(r"^v\d+((alpha|beta)\d+)?(\.|$)")
 
@@ -94,7 +97,10 @@ class ObjectSelector:
 
     @property
     def key_substrings(self) -> tuple[bytes, ...]:
-        """Nonempty substrings for prefiltering. The key of every matching object contains at least one of them."""
+        """Substrings for filtering etcd keys before their values are decoded.
+
+        The key of every matching object contains at least one of these substrings. None of them is empty.
+        """
         if not self.names:
             return tuple(namespace.encode() for namespace in self.namespaces) or (b"/",)
         names = [name for _, name in self.names]
@@ -108,7 +114,11 @@ class ObjectSelector:
         return not self.namespaces or any(namespace.encode() in key for namespace in self.namespaces)
 
     def may_match_parsed_key(self, parsed_key: ParsedObjectKey) -> bool:
-        """Return whether an object could match when only its key is known, as for a deletion. Labels are ignored."""
+        """Return whether an object could match the selector, based only on its etcd key.
+
+        This is useful if the value is unavailable, for example because the object was deleted. Label criteria are
+        ignored.
+        """
         namespace = parsed_key.rest[0] if len(parsed_key.rest) > 1 else ""
         object_name = parsed_key.rest[-1]
         crd_name = f"{parsed_key.resource}.{parsed_key.group}"
@@ -122,7 +132,10 @@ class ObjectSelector:
         )
 
     def matches(self, obj: StoredObject) -> bool:
-        """Return whether the object matches. Naming a cluster-scoped object overrides the namespace filter."""
+        """Return whether the object matches the selector.
+
+        A cluster-scoped object that is selected by name does not have to match the namespace filter.
+        """
         crd_name = f"{obj.resource}.{obj.group}"
         is_namespace = obj.builtin_kind == "Namespace"
         return self._matches_identity(

@@ -36,8 +36,8 @@ def find_stale_objects(
 ) -> StaleKubernetesState:
     """Find the API server addresses, control-plane nodes and webhooks that may be stale after a restore.
 
-    `records` contains the live keys that match `STALE_OBJECT_KEY_PARTS`. A webhook is not reported if its Service is
-    encrypted.
+    `records` contains the current etcd records whose keys match `STALE_OBJECT_KEY_PARTS`. If a webhook's Service object
+    is encrypted at rest, the webhook is not reported, because its availability cannot be checked.
     """
     addresses: list[str] = []
     nodes: list[RecordedNode] = []
@@ -109,7 +109,7 @@ def _find_blocking_webhooks(
 def _may_have_ready_endpoint(
     namespace: str, name: str, service_records: Mapping[bytes, bytes], *, prefix: bytes
 ) -> bool:
-    """Return False only if the Service is known to have no ready endpoint."""
+    """Return whether the Service may have a ready endpoint. If this cannot be determined, return True."""
     path = f"{namespace}/{name}".encode()
     service_key = prefix + _SERVICES + path
     endpoints_key = prefix + _ENDPOINTS + path

@@ -123,7 +123,7 @@ class StoredObject:
 
     @cached_property
     def _metadata(self) -> ObjectBody:
-        """The metadata, cached because the body can be a megabyte in size."""
+        """The object's metadata, cached to avoid repeatedly parsing a body that can be a megabyte in size."""
         return next(self.body.parts(METADATA), ObjectBody({}))
 
     @cached_property
@@ -173,7 +173,10 @@ class StoredObject:
 
     @property
     def last_write(self) -> tuple[str, datetime | None]:
-        """The most recent field manager and the time of its write. Defaults to an empty name and the creation time."""
+        """The name of the field manager that last modified the object, and the time of that change.
+
+        If `managedFields` has no timestamped entries, the result is an empty name and the object's creation time.
+        """
         writes = [
             (item.timestamp(ObjectField(4, "time")), item.text(ObjectField(1, "manager")))
             for item in self._metadata.parts(MANAGED_FIELDS)
@@ -209,7 +212,11 @@ def group_of(api_version: str) -> str:
 
 
 def read_object(key: bytes, value: bytes, *, revision: int = 0, keys: ClusterKeys = ANY_PREFIX) -> StoredObject | None:
-    """Decode an etcd value. Return None if it is corrupt or is not an object of the cluster that `keys` describes."""
+    """Decode an etcd value as a Kubernetes object.
+
+    Returns None if the value is corrupt, is not a Kubernetes object, or does not belong to the cluster that `keys`
+    describes.
+    """
     parsed_key = keys.parse_key(key)
     if parsed_key is None:
         return None
@@ -238,9 +245,10 @@ def read_object(key: bytes, value: bytes, *, revision: int = 0, keys: ClusterKey
 
 
 def may_be_terminating(value: bytes) -> bool:
-    """Return whether the value might contain a `deletionTimestamp`. This is about 100 times faster than decoding it.
+    """Return whether the encoded object might contain a `deletionTimestamp`.
 
-    For protobuf, the check searches for the bytes of field 9 containing a message that starts with field 1.
+    The check searches the raw bytes, which is about 100 times faster than decoding the object. In protobuf data, it
+    looks for the encoding of field 9 (`deletionTimestamp`) followed by its nested field 1 (`seconds`).
     """
     return (
         _DELETION_TIMESTAMP_BYTES.search(value) is not None
@@ -250,8 +258,10 @@ def may_be_terminating(value: bytes) -> bool:
 
 
 def is_cluster_marker(key: bytes, value: bytes) -> bool:
-    """Return whether the value at a cluster marker key could be a Namespace, and not a similarly named custom
-    resource.
+    """Return whether the value could be a Namespace, which indicates that a cluster uses the key's prefix.
+
+    The value must be checked because a custom resource can have a key that looks like the key of a Namespace.
+    Unreadable and encrypted values are assumed to be Namespaces.
     """
     obj = read_object(key, value)
     return obj is None or bool(obj.encrypted) or obj.builtin_kind == "Namespace"

@@ -1,21 +1,22 @@
-"""Replays an etcd write-ahead log (WAL) to reconstruct key changes and their revisions without running etcd.
+"""Replays an etcd write-ahead log (WAL) to reconstruct key changes and revisions without running etcd.
 
-The WAL records requests but not their results, and only a request that changes a key consumes a revision
+The WAL records requests but not their results, and only a request that changes a key creates a revision
 (mvcc/kvstore_txn.go, End). Most Kubernetes writes are transactions that compare a key's modification revision
 (storage/etcd3/store.go and compact.go), so later requests reveal the results of earlier ones:
 
-1. Find anchors, which are puts with a known revision. If a transaction expects revision N of a key, the preceding put
-   created revision N. A database record with the same key and value also identifies a put's revision. This covers
-   nearly all writes.
+1. Find anchors, which are put requests with a known revision. If a transaction expects revision N of a key, the
+   preceding put to that key created revision N. A database record with the same key and value also identifies the
+   revision of a put. These two methods cover nearly all writes.
 2. Find rejected requests. A transaction failed if it expects a revision that was already replaced, or tries to create a
    key that exists.
 3. Drop inconsistent anchors. There must be at least as many requests as revisions between two anchors.
-4. Replay the requests between anchors. If their count equals the number of revisions, all of them wrote. Otherwise,
-   evaluate each against the known key state, and use the count to resolve the rest. If a result is still unknown, the
-   affected keys are marked uncertain until their next write.
+4. Replay the requests between anchors. If there are as many requests as revisions, every request changed a key. If
+   there are more requests, evaluate each against the known state of the keys, and use the number of revisions to infer
+   the remaining results. If a result is still unknown, the affected keys are marked uncertain until they are written
+   again.
 
-If the starting revision is unknown, revisions are counted backward from the first anchor. Without any anchor, only
-their order is reliable.
+If the starting revision is unknown, revisions are counted backward from the first anchor. If there is no anchor either,
+the order of the changes is reliable, but their revision numbers are not.
 """
 
 from __future__ import annotations
@@ -162,7 +163,7 @@ class KeyStates:
         return bool(_COMPARISONS[CompareResult(relation)](actual, number))
 
     def apply(self, step: WalOperation, revision: int) -> list[KeyChange]:
-        """Apply a request that is known to have written at `revision`, and return the resulting key changes."""
+        """Apply a request that is known to have created `revision`, and return the resulting key changes."""
         operations = self._executed_operations(step)
         if len(operations) == 1 and isinstance(operations[0], WalPut):
             return [self._write(operations[0], revision)]
@@ -260,7 +261,10 @@ class KeyStates:
 
     @contextmanager
     def transaction(self) -> Iterator[ReplayTransaction]:
-        """Roll back all changes made in the `with` block unless the caller sets `should_commit` on the handle."""
+        """Open a transaction on the key states, for use in a `with` statement.
+
+        All changes made in the block are rolled back unless the caller sets `should_commit` on the yielded object.
+        """
         revoked_leases = set(self._revoked_leases)
         alarms = set(self._alarms)
         self._undo_log = {}
@@ -340,9 +344,10 @@ def replay_wal(
     end_revision: int | None = None,
     load_revisions: Callable[[], StoredRevisions] = dict,
 ) -> WalReplayResult:
-    """Replay WAL requests, updating `keys` in place, and return the changes.
+    """Replay WAL requests, update `keys` in place, and return the resulting key changes.
 
-    `load_revisions` is called only if the key state alone cannot determine every result.
+    `load_revisions` returns the revisions that are stored in the database. It is called only if `keys` does not have
+    enough information to determine which requests succeeded.
     """
     for alarm in _initial_alarms(steps):
         keys.update_leases_and_alarms(alarm)
@@ -403,7 +408,10 @@ def _any_certain(replay: WalReplayResult) -> bool:
 
 
 def _initial_alarms(steps: Sequence[WalOperation]) -> list[WalAlarm]:
-    """Return the alarms that were active at the start of the WAL, which are those first mentioned by a disarm."""
+    """Return the alarms that were already active at the start of the WAL.
+
+    An alarm is considered active at the start if the first WAL entry that refers to it disarms it.
+    """
     first: dict[tuple[int, int], WalAlarm] = {}
     for step in steps:
         if isinstance(step, WalAlarm):
@@ -416,10 +424,11 @@ def _may_write(step: WalOperation) -> bool:
 
 
 class _RevisionInference:
-    """Infers the results of requests from the revisions and versions that later transactions compare.
+    """Infers the results of WAL requests from the conditions of later transactions.
 
-    Requests are identified by their index. `anchors` maps a put to the revision that it created, and `observed_by` maps
-    it to the transaction that compared that revision. `rejected` contains the requests that definitely failed.
+    Requests are identified by their index. `anchors` maps each put request to the revision that it created.
+    `observed_by` maps each put request to the transaction whose condition revealed that revision. `rejected` contains
+    the requests that are known to have failed.
     """
 
     def __init__(self, steps: Sequence[WalOperation]) -> None:
@@ -453,7 +462,11 @@ class _RevisionInference:
                     self._track(operation, index, is_certain=is_creation)
 
     def _check_for_conflict(self, txn: WalTxn, index: int) -> bool:
-        """Record the anchors that a transaction's conditions reveal, and return whether it definitely failed."""
+        """Return whether a transaction is known to have failed because of a conflict with an earlier write.
+
+        If the transaction's conditions reveal the revision of an earlier put request, that revision is recorded in
+        `anchors`.
+        """
         is_stale = False
         for key, target, relation, number, is_range in txn.conditions:
             if relation != CompareResult.EQUAL or is_range or target not in (CompareTarget.VERSION, CompareTarget.MOD):
@@ -514,9 +527,10 @@ def _written_key(step: WalOperation) -> bytes | None:
 def _find_database_anchors(
     steps: Sequence[WalOperation], stored: StoredRevisions, rejected: Collection[int]
 ) -> dict[int, int]:
-    """Map request indexes to the revisions of matching database records.
+    """Find the revisions of put requests by matching their keys and values against database records.
 
-    Duplicate puts are ambiguous and are omitted.
+    Returns a mapping from request index to revision. If several requests wrote the same value to the same key, they are
+    left out of the result, because any of them could have created the record.
     """
     anchors: dict[int, int] = {}
     first_indexes: dict[tuple[bytes, int], int] = {}
@@ -543,9 +557,10 @@ def _select_consistent_anchors(
 ) -> list[tuple[int, int]]:
     """Return the largest consistent subset of the anchors as ordered (request index, revision) pairs.
 
-    Two anchors are consistent if there are no more revisions than potential writes between them. This is a longest
-    monotonic subsequence problem, solved with patience sorting. The indexes -1 and `count` are sentinels for the start
-    and the end of the WAL.
+    An anchor is a request whose revision is known. Two anchors are consistent if there are enough write requests
+    between them to account for the difference between their revisions. Finding the subset is a longest monotonic
+    subsequence problem, which is solved with patience sorting. The indexes -1 and `count` represent the start and the
+    end of the WAL.
     """
     min_revision = None if end_revision is None else end_revision + 1 - len(writers)
     candidates: list[tuple[int, int, int]] = []
@@ -586,9 +601,11 @@ class _WalReplayer:
     result: WalReplayResult = field(default_factory=WalReplayResult)
 
     def replay_prefix(self, last: int, *, before: int | None) -> int:
-        """Replay the requests before the first anchor, and return the starting revision by counting backward.
+        """Replay the requests that precede the first known revision, and return the WAL's starting revision.
 
-        The number of rejected requests is unknown here, so each uncertain request is assumed to use one revision.
+        The starting revision is calculated by subtracting the number of writes from the first known revision. It is not
+        known how many of these requests were rejected, so each request with an uncertain result is assumed to have
+        created one revision.
         """
         results = self.predict(range(last), after=None)
         start_revision = (
@@ -611,9 +628,10 @@ class _WalReplayer:
         self.apply(first, results, after=after)
 
     def try_replay_all(self, *, after: int, before: int | None) -> bool:
-        """Try to replay all requests using only the key state.
+        """Try to replay all requests using only the known state of the keys, and return True on success.
 
-        Roll back and return False if any result is unknown or the final revision does not match `before`.
+        If the result of any request is unknown, or if the final revision differs from the expected revision `before`,
+        all changes are rolled back and False is returned.
         """
         changes: list[KeyChange] = []
         revision = after
@@ -634,7 +652,7 @@ class _WalReplayer:
         return transaction.should_commit
 
     def predict(self, indexes: range, *, after: int | None) -> list[bool | None]:
-        """Predict whether each request writes, without changing the key state."""
+        """Predict whether each request would change a key, without modifying the tracked key states."""
         results: list[bool | None] = []
         revision = after
         with self.keys.transaction():
@@ -671,7 +689,10 @@ class _WalReplayer:
 
 
 def _resolve_by_count(results: list[bool | None], expected_writes: int | None) -> list[bool | None]:
-    """Resolve unknown results if the expected number of writes implies that all or none of them succeeded."""
+    """Fill in the unknown request results by using the expected number of writes.
+
+    This is possible only if that number shows that the undecided requests either all succeeded or all failed.
+    """
     certain = results.count(True)
     uncertain = results.count(None)
     if expected_writes is None or certain < expected_writes < certain + uncertain:

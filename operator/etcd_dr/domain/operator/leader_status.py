@@ -1,7 +1,8 @@
-"""The status that a cluster's leader publishes in its Lease, so that standby replicas report the same state.
+"""The status that the leader publishes in its Lease, so that standby replicas can report the same state.
 
-Every replica reads the Leases every few seconds anyway, so this costs no additional request. The status contains the
-facts that exist only in the leader's memory, and a digest that tells a standby when to read the store again.
+Sharing the status requires no additional API requests, because every replica already reads the Leases every few
+seconds. The status contains information that exists only in the leader's memory. It also contains a digest of the
+store's contents, which a standby replica uses to decide when to read the store again.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ class LeaderStatus(BaseModel):
     model_config = ConfigDict(frozen=True)
 
     store_digest: str = ""
-    """Identifies the store's contents as the leader last read them. Empty before the first successful read."""
+    """A digest of the store's contents when the leader last read them, or empty if it has not read them yet."""
     can_read_store: bool = True
     next_start_at: AwareDatetime | None = None
     failures: NonNegativeInt = 0
@@ -110,7 +111,8 @@ class LeaderStatus(BaseModel):
             )
         objects = self.objects.truncate() if self.objects is not None else None
         document = self.model_copy(update={"last_failure": failure, "objects": objects}).model_dump()
-        # Names come from etcd and from error messages. Neither their length nor their encoding may fail a renewal.
+        # The names come from etcd and from error messages. A long or badly encoded name must not cause a Lease renewal
+        # to fail.
         text = json.dumps(document, default=datetime.isoformat)
         if len(text) > _MAX_STATUS_BYTES:
             return json.dumps(document | {"objects": None}, default=datetime.isoformat)

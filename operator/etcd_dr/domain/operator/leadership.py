@@ -27,10 +27,10 @@ _MAX_NAME_LENGTH = 253  # the limit for Kubernetes object names
 
 @dataclass(frozen=True, slots=True)
 class LeaseTimings:
-    """The timing settings of leader election.
+    """The timing settings for leader election.
 
-    `request_seconds` is the timeout of one API call. Its sum with `renew_deadline_seconds` must be less than
-    `lease_seconds`.
+    `request_seconds` is the timeout for one API call. The sum of `request_seconds` and `renew_deadline_seconds` must be
+    less than `lease_seconds`.
     """
 
     lease_seconds: float = 30.0
@@ -63,17 +63,17 @@ class LeaseRecord:
 
     @property
     def heartbeat(self) -> tuple[str, int, datetime | None]:
-        """A value that changes with every renewal, but not with a handover request."""
+        """A value that changes whenever the lease is renewed, but not when a replica requests a handover."""
         return (self.holder, self.transitions, self.renewed_at)
 
 
 @dataclass(frozen=True, slots=True)
 class Candidacy:
-    """One replica's view of a lease.
+    """The state of a lease as observed by one replica.
 
-    Times are in seconds on the replica's monotonic clock. `observed_at` is when the current heartbeat was first
-    observed, or None before the first read. `renewed_at` is when the replica started its last successful write, or None
-    if it has no term.
+    Times are in seconds on the replica's monotonic clock. `observed_at` is when the replica first observed the current
+    heartbeat, or None if it has not read the lease yet. `renewed_at` is when the replica started its last successful
+    write to the lease, or None if it does not hold the lease.
     """
 
     cluster: str
@@ -84,9 +84,10 @@ class Candidacy:
     renewed_at: float | None = None
 
     def observe(self, record: LeaseRecord | None, *, at: float) -> Candidacy:
-        """Return the view after reading `record`, which is None if the lease does not exist.
+        """Return a copy of this candidacy, updated with the lease record that was just read.
 
-        This replica's term ends if it is no longer the holder.
+        `record` is None if the lease does not exist. If this replica no longer holds the lease, its term as leader
+        ends.
         """
         heartbeats = {lease.heartbeat if lease is not None else None for lease in (record, self.record)}
         is_same_heartbeat = self.observed_at is not None and len(heartbeats) == 1
@@ -142,7 +143,10 @@ class Candidacy:
         )
 
     def release(self, wall_time: datetime) -> LeaseRecord:
-        """Return the record that releases the lease. It keeps any handover request, so the requester has priority."""
+        """Return the record to write in order to release the lease.
+
+        Any handover request is preserved, so that the requesting replica can acquire the lease first.
+        """
         return replace(self._current, holder="", renewed_at=wall_time)
 
     def handover_request(self) -> LeaseRecord:
@@ -189,9 +193,10 @@ class LeaseDistribution:
 def may_acquire(candidacy: Candidacy, spread: LeaseDistribution, *, now: float, has_low_priority: bool = False) -> bool:
     """Return whether this replica should try to acquire the lease now.
 
-    The replica waits one extra lease duration if it already has its fair share, if another replica requested the lease,
-    or if it has low priority, for example after repeated failures. This lets other replicas go first, but never leaves
-    a cluster without a leader.
+    The replica waits for one extra lease duration if it already holds its fair share of the leases, if another replica
+    has requested this lease, or if it has low priority (for example, after repeated failures). The delay lets other
+    replicas acquire the lease first. If none of them does, this replica acquires it, so the cluster still gets a
+    leader.
     """
     free_seconds = candidacy.free_seconds(now)
     if free_seconds is None:
@@ -212,7 +217,10 @@ def should_release_lease(candidacy: Candidacy, spread: LeaseDistribution, *, now
 def choose_leases_to_request(
     candidacies: Iterable[Candidacy], spread: LeaseDistribution, *, now: float
 ) -> tuple[Candidacy, ...]:
-    """Return the leases to request so that no replica holds two or more leases more than this replica."""
+    """Return the leases that this replica should ask other replicas to hand over.
+
+    The goal is for every other replica to hold at most one more lease than this replica.
+    """
     counts = dict(spread.counts)
     unrequested = []
     for candidacy in sort_for_replica(candidacies, spread.me):

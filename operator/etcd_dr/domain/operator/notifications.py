@@ -2,11 +2,11 @@
 
 A *condition* is a health finding of severity `warning` or higher, or a problem that health checks do not cover: failing
 snapshot runs, damaged older snapshots, or a failed drill or recovery. docs/how-to/send-notifications.md lists the
-codes. Conditions never contain secrets.
+condition codes. Conditions never contain secrets.
 
-A receiver is notified when a condition has been active for `settle`, after every `repeat` interval, as soon as the
-severity increases, and when the condition has been absent for `settle`. Conditions that clear sooner are never
-reported. Simultaneous updates are combined into one message.
+A receiver is first notified after a condition has been active for the `settle` period. A condition that clears sooner
+is never reported. The receiver is notified again after every `repeat` interval, as soon as the severity increases, and
+after the condition has been absent for the `settle` period. Simultaneous updates are combined into one message.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ ConditionKey = tuple[str, str | None, str]
 _MIN_FAILURES_TO_REPORT = 2
 _RESOLVED_BY_SNAPSHOT = ("snapshot.stale", "objective.rpo_broken", "objective.rpo_at_risk")
 _UPGRADE_ONLY_WARNINGS = ("members.removed_in_database", "members.learner_in_database", "etcd.downgrade_open")
-"""At severity `warning`, these findings affect upgrades but not restarts, so they trigger no notification.
+"""The codes of findings that do not trigger a notification if their severity is `warning`.
 
-The status page and `upgrade check` still report them.
+At that severity, the problems affect upgrades but not restarts. The status page and `upgrade check` still report them.
 """
 _RUNBOOK_PAGES = {
     "alarm": "space",
@@ -117,10 +117,11 @@ def collect_conditions(
     recovery: MonitoredRecovery | None = None,
     is_catching_up: bool = False,
 ) -> tuple[Finding, ...]:
-    """Return a cluster's active conditions without duplicates, most severe first.
+    """Return a cluster's active alert conditions without duplicates, most severe first.
 
-    `failures` counts consecutive failed scheduled snapshots. `is_catching_up` suppresses the findings that the first
-    snapshot after downtime will resolve.
+    `failures` is the number of consecutive scheduled snapshots that failed. Set `is_catching_up` while the first
+    snapshot after downtime is pending. It suppresses the findings about snapshot age and the RPO, which that snapshot
+    will resolve.
     """
     conditions = [
         finding

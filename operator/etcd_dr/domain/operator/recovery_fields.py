@@ -36,7 +36,8 @@ class RecoveryPlanSpec(_RecoveryResourceModel):
     def _validate_method(cls, text: str | None) -> str | None:
         if text is not None and text not in tuple(RecoveryMethod):
             raise ValueError(
-                f"must be one of: {', '.join(method for method in RecoveryMethod if method is not RecoveryMethod.NOTHING)}"
+                "must be one of: "
+                f"{', '.join(method for method in RecoveryMethod if method is not RecoveryMethod.NOTHING)}"
             )
         return text
 

@@ -54,7 +54,10 @@ from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
 
 _MAX_PLAN_AGE = timedelta(hours=1)
-"""A plan expires because the data loss that it predicts keeps growing while the cluster accepts writes."""
+"""The age at which a plan expires.
+
+As long as the cluster accepts writes, the actual data loss keeps growing beyond the plan's estimate.
+"""
 _CANDIDATE_FIELDS = ("way", "member", "volume", "snapshot", "at", "revision", "rollBack")
 _RESUME_OR_ABORT_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
 
@@ -84,7 +87,10 @@ def details_of(request: RequestResource) -> RecoveryResourceDetails:
 
 
 def next_recovery_action(request: RequestResource) -> RecoveryRequestAction:
-    """Return the next action for a request that is not being processed. The values in a malformed spec are ignored."""
+    """Return the next action for a recovery request that is not currently being processed.
+
+    If the request's spec is malformed, its values are ignored.
+    """
     spec = spec_of(request)
     details = details_of(request)
     phase = request.phase
@@ -318,7 +324,10 @@ def stopped_status(request: RequestResource, details: RecoveryResourceDetails, f
 
 
 def unsupported_platform_status(cluster: str, *, at: datetime) -> RequestStatus:
-    """Return the status that rejects a recovery because the Kubernetes API may depend on the etcd cluster."""
+    """Return the status for a recovery request that is rejected because the platform is not supported.
+
+    The operator needs the Kubernetes API, which on such a platform may depend on the etcd cluster being recovered.
+    """
     message = (
         f"the etcd-dr operator cannot recover cluster {cluster}, because control_plane.platform is not set to pods. "
         "On other platforms, the recovery could stop the Kubernetes API that etcd-dr itself needs"

@@ -29,7 +29,11 @@ if TYPE_CHECKING:
     from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails, RecoverySpec
 
 NO_CAUTION = "none"
-"""An explicit value, because API servers up to 1.20 keep a status field that a later apply omits."""
+"""The status value for a snapshot that has no caution.
+
+The field must be set explicitly, because Kubernetes 1.20 and earlier keep the old value of a status field that is
+omitted from an apply request.
+"""
 UID_LABEL = "request-uid"
 """The manifest label that links a snapshot to the request that created it."""
 _MAX_CHECKS = 32
@@ -143,8 +147,8 @@ class RequestStatus:
 class RequestSpec:
     """The parameters of a request.
 
-    If `name` is empty, a name is generated. `selector` chooses the snapshot for a drill. An empty `selector` and a
-    `ttl` of None use the operator's defaults.
+    If `name` is empty, a name is generated. `selector` chooses the snapshot for a drill. If `selector` is empty or
+    `ttl` is None, the operator uses its default for that setting.
     """
 
     kind: RequestKind
@@ -363,7 +367,10 @@ def drill_completed_status(
     at: datetime,
     not_recorded: str | None = None,
 ) -> RequestStatus:
-    """Return the status of a completed drill. `not_recorded` is the reason why its result was not stored."""
+    """Return the request status for a completed drill.
+
+    If the drill's result could not be stored, `not_recorded` contains the reason.
+    """
     passed = {VerificationResult.PASSED: True, VerificationResult.FAILED: False}.get(verification.result)
     message = (
         f"the result could not be saved in the store ({not_recorded}): {verification.detail}"

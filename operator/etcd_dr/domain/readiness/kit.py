@@ -124,7 +124,7 @@ class KitFacts:
     covered_until: datetime | None = None
     """The end of the change log when the kit was created, or None if changes are not recorded."""
     server: DistributionServer | None = None
-    """The k3s or RKE2 server whose restore command must be used, or None if etcd's standard tools apply."""
+    """The k3s or RKE2 server whose restore command must be used, or None if the standard etcd tools are used."""
     archive: KitArchive | None = None
 
 
@@ -186,9 +186,9 @@ def check_signers(catalog: Catalog) -> KitCheck:
 
 
 def check_change_log(changes: ChangeLogStatus, problem: EtcdDrError | None, *, verified_at: datetime) -> KitCheck:
-    """Check that the change log is current and readable.
+    """Check that the change log is up to date and readable.
 
-    Problems are only warnings, because a recovery can fall back to the newest snapshot.
+    Any problem is reported as a warning rather than a failure, because a recovery can fall back to the newest snapshot.
     """
     if problem is not None:
         return warning_check("log of changes", f"cannot read the newest changes: {problem}", problem.next_step)
@@ -205,7 +205,8 @@ def check_change_log(changes: ChangeLogStatus, problem: EtcdDrError | None, *, v
         return skipped_check("log of changes", "continuous recording has just started")
     gaps = f", except for {format_count(len(changes.windows) - 1, 'gap')}" if len(changes.windows) > 1 else ""
     times = (
-        f"point-in-time recovery is possible from {format_timestamp(changes.windows[0].since)} until {format_prose_duration(changes.age)} "
+        f"point-in-time recovery is possible from {format_timestamp(changes.windows[0].since)} until "
+        f"{format_prose_duration(changes.age)} "
         f"ago{gaps}"
     )
     return passed_check("log of changes", f"{times}; the available keys can read the newest changes")
@@ -218,9 +219,10 @@ def check_other_keys(
     tested_id: str,
     retention_of: Callable[[NeededKey], RetentionForecast | None] = lambda _: None,
 ) -> KitCheck | None:
-    """Check that the available keys can decrypt all retained snapshots. Return None if there is nothing to report.
+    """Check that the available private keys can decrypt all retained snapshots.
 
-    The key of snapshot `tested_id` is skipped because a separate check covers it.
+    The key for the snapshot identified by `tested_id` is skipped, because it is checked separately. Returns None if
+    there is nothing to report.
     """
     missing_keys = needed_keys(snapshots, keys)
     other_keys = [key for key in missing_keys if tested_id not in key.snapshot_ids]

@@ -1,13 +1,14 @@
 """Evaluates the recovery point objective (RPO) and the recovery time objective (RTO).
 
-The potential data loss is the time since the newest verified snapshot was taken, or since the end of a change log that
-extends a verified snapshot. To warn before a breach, the loss is also projected to when the next snapshot should be
-verified. If runs are failing or none is scheduled, reaching `AT_RISK_SHARE` of the RPO also triggers the warning.
+The potential data loss is the time since the newest verified snapshot was taken. If a change log extends a verified
+snapshot, the loss is measured from the end of that log instead. The RPO is reported as at risk if the loss is expected
+to exceed it before the next snapshot is verified. If snapshots are failing or are not scheduled, the RPO is also at
+risk once the loss reaches the fraction `AT_RISK_SHARE` of the objective.
 
-The expected recovery time is the duration of the newest successful drill, scaled by database growth. If the drill used
-a local copy, the download time is estimated from typical rates. Without a drill, the entire time is estimated, and the
-RTO is never reported as met. The time covers restoring and starting one member on the drill's machine. It excludes
-human response time and work on the nodes.
+The expected recovery time is the duration of the newest successful drill, adjusted for database growth. If the drill
+used a local copy of the snapshot, the download time is estimated from typical rates. If there has been no drill, the
+entire time is estimated, and the RTO is never reported as met. The recovery time covers restoring and starting one
+member on the machine that ran the drill. It excludes human response time and work on the nodes.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from etcd_dr.domain.text import format_duration_over_limit, format_prose_duratio
 from etcd_dr.hints import ShellCommand, hint
 
 AT_RISK_SHARE = 0.8
-"""The fraction of an objective at which it is considered at risk when no better forecast is available."""
+"""If no better forecast is available, an objective is at risk once this fraction of its limit is reached."""
 RECORD_CHANGES = "changes: {enabled: true}"
 
 _DURATION_SAMPLE_COUNT = 5
@@ -129,8 +130,9 @@ def evaluate_rpo(
 ) -> RpoStatus:
     """Evaluate the current potential data loss against the RPO.
 
-    `monitored_since` is when the first snapshot was due, if known. A store without a verified snapshot breaches the RPO
-    only once `objective` has elapsed since then, so that a new installation does not trigger an alert.
+    `monitored_since` is the time when the first snapshot was due, if known. If the store has no verified snapshot, the
+    RPO is not considered breached until `objective` has elapsed since that time. This grace period prevents a new
+    installation from triggering an alert.
     """
     schedule = outlook or ScheduleForecast()
     newest = catalog.newest_verified
@@ -187,7 +189,10 @@ def evaluate_rpo(
 
 
 def _rpo_hint(status: ObjectiveStatus, schedule: ScheduleForecast, log: ChangeLogStatus | None) -> str:
-    """Return a hint for an RPO that is at risk or breached. Pass `log` only if it extends past the newest snapshot."""
+    """Return advice for the user when the RPO is at risk or breached.
+
+    Pass `log` only if the change log extends past the newest snapshot.
+    """
     is_broken = status is ObjectiveStatus.BROKEN
     if log is not None:
         return _SHORTEN_INTERVAL_HINT if log.is_active and not is_broken else _CHECK_RECORDING_HINT
@@ -226,7 +231,10 @@ def _typical_snapshot_duration(catalog: Catalog) -> timedelta:
 
 
 def _describe_loss(age: timedelta, objective: timedelta) -> str:
-    return f"{format_duration_over_limit(age, objective)} of writes would be lost (RPO: {format_prose_duration(objective)})"
+    return (
+        f"{format_duration_over_limit(age, objective)} of writes would be lost (RPO: "
+        f"{format_prose_duration(objective)})"
+    )
 
 
 def _rpo_status(
@@ -251,7 +259,10 @@ def _rpo_status(
 
 
 class RtoBasis(StrEnum):
-    """The source of the expected recovery time: a full drill, a drill without a download, or typical rates."""
+    """The basis for the recovery time estimate.
+
+    The estimate comes from a full drill, a drill that skipped the download, or typical throughput rates.
+    """
 
     DRILL = "drill"
     DRILL_WITHOUT_FETCHING = "drill-without-fetching"
@@ -377,9 +388,9 @@ def _estimate_download_seconds(snapshot: Snapshot) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Objectives:
-    """The configured RPO and RTO, each None if unset.
+    """The configured RPO and RTO. An objective that is not configured is None.
 
-    `rpo_share` is the fraction of `window` in which the RPO should be met.
+    `rpo_share` is the fraction of the time within `window` during which the RPO should be met.
     """
 
     rpo: timedelta | None = None
@@ -417,7 +428,8 @@ def evaluate_objectives(
 ) -> ObjectivesReport:
     """Evaluate the RPO, the RTO and past RPO compliance.
 
-    A `policy` of None means that retention deletes nothing. No snapshot newer than `complete_since` has been deleted.
+    `policy` is the retention policy, or None if retention deletes no snapshots. If `complete_since` is given, the
+    catalog must still contain every snapshot taken after that time.
     """
     history = None
     if objectives.rpo is not None:

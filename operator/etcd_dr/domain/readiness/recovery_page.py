@@ -16,7 +16,10 @@ from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint_parts
 
 _REVISION_BUMP = 1_000_000_000
-"""The revision bump for a manual restore. It exceeds years of writes, because the kit may be old when it is used."""
+"""The amount by which a manual restore increases the revision.
+
+It is large enough to cover years of writes, because the break-glass kit may be old when it is used.
+"""
 
 
 def render_recovery_page(facts: KitFacts) -> str:
@@ -239,7 +242,10 @@ def _member_restore_commands(facts: KitFacts, program: str, bump: Sequence[str])
 
 
 _REVISION_BUMP_COMMANDS = (
-    f"etcdutl snapshot restore etcd.db --data-dir raised --bump-revision {_REVISION_BUMP} --mark-compacted   # 3.5.10 or later",
+    (
+        f"etcdutl snapshot restore etcd.db --data-dir raised --bump-revision {_REVISION_BUMP} --mark-compacted   # 3.5.10 "
+        "or later"
+    ),
     "{ cat raised/member/snap/db; openssl dgst -sha256 -binary raised/member/snap/db; } > raised.db",
 )
 _PLATFORM_RESTORE_STEPS = {
@@ -271,7 +277,10 @@ _PLATFORM_RESTORE_STEPS = {
         ),
     ),
 }
-"""Instructions for platforms whose restore command cannot bump the revision, so it is bumped in the file first."""
+"""Restore instructions for platforms whose restore command cannot bump the revision.
+
+On these platforms, the user bumps the revision in the snapshot file before restoring it.
+"""
 
 
 def _signers_section(facts: KitFacts) -> Iterator[str]:

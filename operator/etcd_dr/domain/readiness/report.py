@@ -1,12 +1,13 @@
 """The data and summary text of a cluster's monthly backup report.
 
-`domain/readiness/report_rules.py` computes the report, and docs/reference/json-output.md#report describes its JSON.
+`domain/readiness/report_rules.py` computes the report, and docs/reference/json-output.md#report describes its JSON
+format.
 
 The report distinguishes missing backups from missing evidence. If a snapshot has no trusted signature, has vanished or
 was deleted without a record, the affected period is reported as unknown and does not count as an RPO breach.
 
-Snapshots and drills belong to the month in which they ran, but verification status is as of the time of the report.
-Text from the store is not escaped here.
+Snapshots and drills are counted in the month in which they took place. However, the report shows the verification
+status that they have when it is generated. This module does not escape text that comes from the store.
 """
 
 from __future__ import annotations
@@ -154,7 +155,10 @@ class ReportSigner:
         return f'{self.name} namespaces="{REPORT_SIGNATURE_NAMESPACE}" {self.key}'
 
     def command(self, file: str) -> str:
-        return f"ssh-keygen -Y verify -f {ALLOWED_SIGNERS_NAME} -I {self.name} -n {REPORT_SIGNATURE_NAMESPACE} -s {file}.sig < {file}"
+        return (
+            f"ssh-keygen -Y verify -f {ALLOWED_SIGNERS_NAME} -I {self.name} -n {REPORT_SIGNATURE_NAMESPACE} -s "
+            f"{file}.sig < {file}"
+        )
 
     def windows_command(self, file: str) -> str:
         return f'cmd /c "{self.command(file)}"'
@@ -203,10 +207,11 @@ class ReportSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MonthFacts:
-    """The data read from the store for one month and the time just before and after it.
+    """The data read from the store for one month, including the periods just before and after that month.
 
-    `drills` includes superseded drills, and `retained_times` covers all snapshots still in the store. `monitored_since`
-    is when the cluster took ownership of its prefix.
+    `drills` includes drills that a later drill has superseded. `retained_times` contains the timestamps of all
+    snapshots that are still in the store. `monitored_since` is when the cluster took ownership of its prefix in the
+    store.
     """
 
     month: Month
@@ -258,7 +263,10 @@ class RemovalCount:
 
 @dataclass(frozen=True, slots=True)
 class ExcludedSnapshot:
-    """A snapshot that does not count as evidence. `text` gives the reason and may contain text from the store."""
+    """A snapshot that the report does not count as a valid backup.
+
+    `text` gives the reason and may include text read from the store.
+    """
 
     snapshot_id: str
     text: str

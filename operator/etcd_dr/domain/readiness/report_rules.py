@@ -1,7 +1,8 @@
 """Computes a monthly report from the snapshots, deletion records and verification results in a store.
 
-If no RPO is configured, gaps in coverage are defined by the snapshot age at which `etcd-dr health` warns. An untrusted
-deletion record never fills a gap, because anyone with write access to the store could have forged it.
+If no RPO is configured, a gap in coverage starts when the newest snapshot is old enough for `etcd-dr health` to warn
+about it. An untrusted deletion record is never accepted as evidence that a snapshot existed, because anyone with write
+access to the store could have forged the record.
 """
 
 from __future__ import annotations
@@ -167,9 +168,10 @@ def build_monthly_report(facts: MonthFacts, settings: ReportSettings) -> Monthly
 
 
 def _change_log_coverage(facts: MonthFacts, settings: ReportSettings) -> ChangeLogStatus | None:
-    """Return the periods covered by the change log, or None if no changes were recorded.
+    """Return the status of the change log, including the periods that it covered.
 
-    The evidence is the log itself and the snapshots that were compared with it, including deleted snapshots.
+    The periods are derived from the log itself and from the snapshots that were compared with it, including snapshots
+    that have since been deleted. Returns None if no changes were recorded.
     """
     changes = change_log_status(facts.changes, facts.catalog, settings.changes, observed_at=facts.now, now=facts.now)
     existing = [compared_snapshot(entry) for entry in facts.catalog.snapshots if entry.is_verified]
@@ -187,7 +189,10 @@ def _change_log_coverage(facts: MonthFacts, settings: ReportSettings) -> ChangeL
 
 
 def _all_snapshots(facts: MonthFacts) -> list[_ReportedSnapshot]:
-    """Return existing and deleted snapshots. If a recorded deletion did not complete, the existing snapshot is used."""
+    """Return both the existing and the deleted snapshots.
+
+    If a snapshot has a deletion record but is still in the store, it is listed once, as an existing snapshot.
+    """
     existing = {str(snapshot.id): _ReportedSnapshot.from_snapshot(snapshot) for snapshot in facts.catalog.snapshots}
     deleted = {
         line.removed.id: _ReportedSnapshot.from_removal(line) for line in facts.removed if is_trusted_removal(line)
@@ -196,7 +201,10 @@ def _all_snapshots(facts: MonthFacts) -> list[_ReportedSnapshot]:
 
 
 def _uncertain_points(facts: MonthFacts) -> list[SnapshotTiming]:
-    """Return the restore points of untrusted, vanished and unreadable snapshots, which may have been usable."""
+    """Return the timestamps of snapshots that are untrusted, missing or unreadable.
+
+    It is unknown whether these snapshots could have been restored at the time.
+    """
     timestamps = [_taken_at(entry.snapshot_id) for entry in facts.catalog.vanished]
     timestamps += [_taken_at(entry.name) for entry in facts.catalog.unreadable]
     return [

@@ -3,15 +3,15 @@
 At any time, the potential data loss is the age of the newest verified snapshot that had finished by then. The RPO is
 missed while that age exceeds the objective. Snapshots later found to be damaged are ignored.
 
-Some periods are reported as unknown instead of met or missed:
+A period is reported as unknown, instead of met or missed, in these cases:
 
-- Retention may have deleted snapshots from a long gap without a record. Only the part of the gap that no retention rule
-  can explain counts as missed. This does not apply once the store records deletions.
+- The retention policy may have deleted snapshots from that period before the store began to record deletions. Only the
+  part of a gap that no retention rule can explain counts as missed.
 - A vanished or untrusted snapshot may have covered the period.
 
-While changes are recorded, the potential loss is the upload interval of the change log. Gaps in the log are treated
-like time between snapshots. So are periods in which the store was unreachable or no replica was recording, which the
-next snapshot reports in `ComparedChanges.late`.
+While changes are being recorded, the potential loss is the upload interval of the change log. A gap in the log is
+treated like the time between two snapshots. The same applies to periods in which the store was unreachable or no
+replica was recording. The next snapshot lists those periods in `ComparedChanges.late`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _MIN_TIME = datetime.min.replace(tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True, order=True)
 class SnapshotTiming:
-    """The timing of a snapshot. It contains the data as of `taken_at` and became restorable at `finished_at`."""
+    """The times at which a snapshot captured its data (`taken_at`) and became restorable (`finished_at`)."""
 
     finished_at: datetime
     taken_at: datetime
@@ -45,9 +45,9 @@ class SnapshotTiming:
 class RpoEvidence:
     """The backup history from which RPO compliance is computed.
 
-    It should extend beyond the evaluated window, so that gaps at the edges are known in full. `points` are verified
-    snapshots, and `uncertain_points` are snapshots of unknown validity. `retained_times` is used to infer what `policy`
-    may have deleted.
+    The history should extend beyond the evaluated window, so that gaps that cross the window's boundaries can be
+    measured. `points` describes the verified snapshots, and `uncertain_points` describes snapshots of unknown validity.
+    `retained_times` is used to infer which snapshots the retention policy may have deleted.
     """
 
     points: Sequence[SnapshotTiming]
@@ -61,10 +61,10 @@ class RpoEvidence:
 
 @dataclass(frozen=True, slots=True)
 class RpoGap:
-    """A period in which the RPO was missed or, if `is_known` is false, cannot be evaluated.
+    """A period in which the RPO was missed, or in which compliance is unknown (`is_known` is false).
 
-    `taken_at` is the time of the newest restorable data at the start of the period. `length` counts only the part
-    inside the evaluated window, although `start` and `end` may be outside it.
+    `taken_at` is the timestamp of the newest data that could be restored at the start of the period. `start` and `end`
+    may be outside the evaluated window, but `length` includes only the time inside the window.
     """
 
     start: datetime
@@ -107,7 +107,10 @@ class RpoHistory:
 
     @property
     def share(self) -> float | None:
-        """The fraction of time in which the RPO was met, excluding unknown periods, or None if all of it is unknown."""
+        """The fraction of time in which the RPO was met, excluding periods of unknown compliance.
+
+        The value is None if compliance is unknown for the entire window.
+        """
         known = self.met + self.missed
         return self.met / known if known else None
 
@@ -118,15 +121,19 @@ class RpoHistory:
 
     @property
     def allowed(self) -> timedelta:
-        """The error budget, which is how long the RPO may be missed per window.
+        """The error budget, which is the total time for which the RPO may be missed in one window.
 
-        It is based on the full window, because otherwise a new installation would exhaust it in the first minute.
+        The budget is based on the full window. If it were based on the time observed so far, a new installation would
+        exhaust it in the first minute.
         """
         return (1.0 - self.target_share) * self.window
 
     @property
     def budget_left(self) -> float | None:
-        """The unused fraction of the error budget. It is negative if the budget is exceeded, and None without data."""
+        """The unused fraction of the error budget, or None if there is no data.
+
+        The value is negative if the budget has been exceeded.
+        """
         if self.share is None:
             return None
         if not self.allowed:
@@ -137,7 +144,10 @@ class RpoHistory:
 def compute_rpo_history(
     evidence: RpoEvidence, *, objective: timedelta, target_share: float, since: datetime, until: datetime, now: datetime
 ) -> RpoHistory | None:
-    """Return RPO compliance from `since` to `until`, or None without data. `until` must not be later than `now`."""
+    """Return the history of RPO compliance from `since` to `until`, or None if there is no data.
+
+    `until` must not be later than `now`.
+    """
     points = sorted(point for point in evidence.points if point.finished_at <= now)
     started_at = min(filter(None, (evidence.monitored_since, *(point.finished_at for point in points))), default=None)
     if started_at is None or started_at >= until:
@@ -175,8 +185,9 @@ def snapshot_timing(snapshot: Snapshot) -> SnapshotTiming:
 
 
 def _loss_at_breach_end(breach: RpoGap, span: _CoverageSpan, objective: timedelta, *, until: datetime) -> timedelta:
-    """Return the potential data loss at the end of a breach, or a lower bound if an unknown snapshot may have
-    existed.
+    """Return the potential data loss at the end of an RPO breach.
+
+    If a deleted or untrusted snapshot may have reduced the loss, the result is a lower bound.
     """
     end = min(breach.end, until)
     is_exact = span.lag is not None or breach.start == max(span.taken_at + objective, span.start)
@@ -198,10 +209,10 @@ def _merge_adjacent(gaps: Iterable[RpoGap]) -> Iterator[RpoGap]:
 
 @dataclass(frozen=True, slots=True)
 class _CoverageSpan:
-    """A period during which the newest restorable data dated from `taken_at`.
+    """A period during which the newest available restore point was the one at `taken_at`.
 
     `next_taken_at` is the time of the next snapshot, if there is one. If changes were being recorded, `lag` is the
-    maximum data loss throughout the period.
+    maximum potential data loss during the period.
     """
 
     start: datetime
@@ -229,9 +240,10 @@ def _spans_between_snapshots(
 def _split_by_change_log(
     spans: Iterable[_CoverageSpan], points: Sequence[SnapshotTiming], changes: ChangeLogStatus | None
 ) -> Iterator[_CoverageSpan]:
-    """Split the spans at the boundaries of change log recordings.
+    """Split the coverage spans at the times when change log recording started or stopped.
 
-    A recording becomes usable when its base snapshot finishes. After it stops, its end serves as a restore point.
+    Recorded changes can be restored once their base snapshot is complete. After recording stops, the end of the log
+    serves as a restore point.
     """
     if changes is None:
         yield from spans
@@ -259,13 +271,14 @@ def _split_by_change_log(
 class _GapClassifier:
     """Distinguishes RPO breaches from periods that a deleted or untrusted snapshot may have covered.
 
-    Every snapshot taken since `complete_from` is accounted for, because it was retained or its deletion was recorded.
+    Every snapshot taken since `complete_from` is known, because it was retained or its deletion was recorded.
 
-    `buckets` describes the hourly and daily retention rules. Each entry has the start of the oldest retained bucket and
-    a function that returns the bucket start for a timestamp. These rules keep the newest snapshot per bucket, so none
-    was taken between a retained snapshot and the start of the next retained snapshot's bucket.
+    `buckets` describes the hourly and daily retention rules. Each entry contains the start of the oldest retained hour
+    or day, and a function that rounds a timestamp down to the hour or day. These rules keep the newest snapshot of each
+    hour or day. Any snapshot deleted between two retained snapshots must therefore be from the same hour or day as the
+    later of the two.
 
-    `expired_log` is the period whose change log was recorded but is no longer retained.
+    `expired_log` is the period for which changes were recorded but have since been pruned.
     """
 
     objective: timedelta

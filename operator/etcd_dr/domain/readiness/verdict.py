@@ -1,7 +1,8 @@
 """Determines whether a cluster could be recovered right now, and explains why.
 
-The verdict covers the newest verified snapshot and its change log, but not surviving members. Prerequisites that the
-store cannot confirm, such as access to the private key, are reported until they have been tested.
+The verdict is based on the newest verified snapshot and its change log. It does not consider recovery from surviving
+members. Some prerequisites, such as access to the private key, cannot be confirmed from the store. They are reported to
+the user until they have been tested.
 
 Reasons of equal severity are displayed in the order in which their rules are defined, so the most basic checks come
 first.
@@ -70,9 +71,9 @@ _MASS_DELETION_PERCENT = 50.0
 class ReadinessSettings:
     """The configuration that a cluster's readiness is evaluated against.
 
-    `thresholds` are in multiples of the schedule interval. `reading_max_age` is how long a read of the store stays
-    current, and `mass_deletion_hold` is how long a mass deletion is reported. `is_external` means that another tool
-    takes the snapshots.
+    `thresholds` are expressed as multiples of the schedule interval. Data read from the store is considered stale after
+    `reading_max_age`. `mass_deletion_hold` is how long a mass deletion continues to be reported. `is_external` is true
+    if another tool takes the snapshots.
     """
 
     platform: str = "etcd"
@@ -91,15 +92,16 @@ class ReadinessSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadinessFacts:
-    """The inputs of a readiness verdict at `now`.
+    """The information needed to evaluate a cluster's recovery readiness at the time `now`.
 
-    `catalog` was last read successfully at `read_at`, and `store_failure` is the error from a later attempt. `failures`
-    counts consecutive failed scheduled runs. `differences` compares the snapshot with the current nodes and
-    credentials.
-
-    These fields are None if they do not apply: `quorum` if the members were not queried, `mass_deletion` if detection
-    is disabled, `policy` if the slow retention forecast is skipped, and `changes` without a change log. `node_access`
-    is None for the operator, which does not run restores. It is empty if the nodes are unknown.
+    - `read_at` is when `catalog` was last read successfully. `store_failure` is set if a later attempt failed.
+    - `failures` is the number of consecutive scheduled runs that failed.
+    - `differences` describes how the current nodes and credentials differ from those that the snapshot expects.
+    - `quorum` is None if the members were not queried.
+    - `mass_deletion` is None if mass-deletion detection is disabled.
+    - `policy` is None if the retention forecast, which is slow, should be skipped.
+    - `changes` is None if there is no change log.
+    - `node_access` is empty if the nodes are unknown. It is None in the operator, which does not run restores.
     """
 
     cluster: str
@@ -216,7 +218,10 @@ def _check_store(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     elif read_at is None:
         yield _unknown("store.not_asked", "the store has not been read yet", "Check again in a moment.")
     elif facts.now - read_at > facts.settings.reading_max_age:
-        summary = f"the store was last read {format_rough_duration(facts.now - read_at)} ago, so its current contents are unknown"
+        summary = (
+            f"the store was last read {format_rough_duration(facts.now - read_at)} ago, so its current contents are "
+            "unknown"
+        )
         yield _unknown("store.reading_old", summary, hint(_LIST_SNAPSHOTS_HINT, "Also check the operator's log."))
 
 
@@ -273,10 +278,11 @@ def _check_newest_snapshot(facts: ReadinessFacts, source: Snapshot) -> Iterator[
 
 @_rule
 def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    """Report a mass deletion detected by the operator, or a large drop in key count between on-demand snapshots.
+    """Report a mass deletion that the operator detected or that on-demand snapshots reveal.
 
-    Scheduled snapshots are not compared here. The operator monitors the key count between them, and can distinguish a
-    sudden deletion from a gradual decline such as batch job cleanup.
+    On-demand snapshots are checked for a large drop in the key count. Scheduled snapshots are not, because the operator
+    already monitors the key count between them. The operator can also distinguish a sudden deletion from a gradual
+    decline, such as the cleanup of batch jobs.
     """
     deletion = find_unacknowledged_deletion(
         facts.catalog_or_empty, hold=facts.settings.mass_deletion_hold, now=facts.now
@@ -298,7 +304,8 @@ def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if before.summary.reason == newest.summary.reason == "on-demand":
         yield _warning(
             "data.mass_deletion",
-            f"the newest snapshot has {format_count(drop.keys_after, 'key')}, down from {drop.keys_before} in the previous "
+            f"the newest snapshot has {format_count(drop.keys_after, 'key')}, down from {drop.keys_before} in the "
+            "previous "
             "snapshot",
             hint(
                 "If the deletion was unintentional, pin the previous snapshot:",
@@ -418,9 +425,10 @@ def _check_drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readines
 
 @_snapshot_rule
 def _check_key_tested(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
-    """Warn if there is no evidence that a private key for the snapshot is available.
+    """Warn if there is no evidence that a private key for the `source` snapshot is available.
 
-    Decrypting another snapshot counts as evidence if all of its recipients are also recipients of `source`.
+    A successful decryption of another snapshot counts as evidence if every recipient of that snapshot is also a
+    recipient of `source`.
     """
     keys = recipients_of(source.manifest.stages)
     recovered = facts.catalog_or_empty.recovered
@@ -449,7 +457,7 @@ def _check_key_tested(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readi
 def _check_keys_available(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     """Report snapshots whose private keys are unavailable.
 
-    A missing key for older snapshots is only a note, because that is normal after a key rotation.
+    If only older snapshots are affected, the result is informational, because this is normal after a key rotation.
     """
     catalog = facts.catalog_or_empty
     source = facts.source
@@ -514,9 +522,10 @@ def _check_companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[
 def _server_token_reason(
     server: DistributionServer, companions: CompanionsFacts | None, *, is_external: bool
 ) -> ReadinessReason:
-    """Report that a restore requires the server token, which k3s and RKE2 use to encrypt their stored certificates.
+    """Return a readiness reason stating that a restore requires the k3s or RKE2 server token.
 
-    For external backups, this is only a note because the token is checked against the backup files separately.
+    These distributions use the token to encrypt their stored certificates. For external backups, the reason is only
+    informational, because a separate check tests the token against the backup files.
     """
     code = "restore.server_token"
     file = server.token_file
@@ -538,7 +547,10 @@ def _check_regressions(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 @_rule
 def _check_pins(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    """Report damaged pinned snapshots. Users rely on them, and the other rules check only the newest snapshot."""
+    """Report pinned snapshots that are damaged.
+
+    Users rely on pinned snapshots, but the other readiness rules check only the newest snapshot.
+    """
     for snapshot in facts.catalog_or_empty.snapshots:
         if snapshot.pin is not None and snapshot.is_damaged:
             reason = snapshot.pin.reason or "no reason given"
@@ -634,8 +646,8 @@ class RecoveryTimeEstimate:
     """The estimated duration of a recovery from a snapshot, excluding human response time.
 
     `restore_seconds` covers downloading, verifying and restoring the snapshot, and starting etcd. `nodes_seconds`
-    covers stopping etcd and installing the data on the nodes. Drills skip those steps, so it is always based on typical
-    rates.
+    covers stopping etcd and installing the data on the nodes. Because drills do not touch the nodes, `nodes_seconds` is
+    always estimated from typical rates.
     """
 
     restore_seconds: float

@@ -11,7 +11,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 def less_destructive_methods(
     assessment: Assessment, candidates: Sequence[Candidate], *, restore_revision: int | None
 ) -> list[Candidate]:
-    """Return the possible methods that keep, or may keep, more data than a restore to `restore_revision`."""
+    """Return the available recovery methods that may preserve more data than restoring `restore_revision`."""
     if any(candidate.way is RecoveryMethod.RESTORE and candidate.is_recommended for candidate in candidates):
         return []
 

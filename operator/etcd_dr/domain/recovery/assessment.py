@@ -183,7 +183,7 @@ class MemberAssessment:
 
     @property
     def start_obstacle(self) -> str:
-        """The reason why it is unsafe to start etcd on this node with any data, or an empty string."""
+        """The reason why starting etcd on this node is unsafe regardless of its data, or an empty string."""
         if self.launch is None or not self.launch.forces_new_cluster:
             return ""
         return hint(
@@ -301,7 +301,10 @@ class Assessment:
     server: DistributionServer | None = None
 
     def revisions_between(self, after: int | None, up_to: int | None) -> int | None:
-        """Return the number of revisions written in the range, or None if a revision bump makes it unknown."""
+        """Return the number of revisions written in the given range.
+
+        Returns None if the number cannot be determined because of a revision bump.
+        """
         return revisions_between(self.written_revisions, after=after or 0, up_to=up_to or 0)
 
     @property
@@ -310,7 +313,10 @@ class Assessment:
 
     @property
     def data_warning(self) -> str:
-        """A warning about missing or conflicting data, if any. It takes priority over the quorum status."""
+        """A warning about missing or conflicting data, or an empty string if there is no such problem.
+
+        The warning is more important to the user than the quorum status.
+        """
         if self.regression is not None and self.has_quorum:
             return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
         if self.regression is not None:
@@ -376,7 +382,10 @@ class Assessment:
 
     @property
     def live_database_bytes(self) -> int:
-        """The size of the largest responding member's database, which estimates the transfer to a joining member."""
+        """The largest database size among the responding members.
+
+        It is used to estimate how much data must be transferred to a joining member.
+        """
         return max((member.database_bytes or 0 for member in self.reachable_members), default=0)
 
     @property
@@ -387,8 +396,9 @@ class Assessment:
     def foreign_members(self) -> tuple[MemberAssessment, ...]:
         """The members that have another cluster's data, which may include writes that this cluster lacks.
 
-        Members at revision 1 are excluded because they have no writes. Data from before a recovery of this cluster is
-        also excluded, because the recovery superseded it and bumped the revision above it.
+        Members at revision 1 are excluded, because their data contains no writes. Members whose data predates a
+        recovery of this cluster are also excluded, because the recovery superseded that data and moved the cluster to a
+        higher revision.
         """
         return tuple(
             m for m in self.members if m.verdict is MemberVerdict.FOREIGN and not self._is_empty_or_superseded(m)
@@ -400,8 +410,8 @@ class Assessment:
     def absent_ids(self, serving: Iterable[MemberAssessment]) -> tuple[str, ...]:
         """Return the IDs of the members that are not in `serving`, so that recovery steps do not wait for them.
 
-        The member lists in the nodes' databases are included. They are the only source if no member responds and there
-        is no snapshot.
+        IDs are also collected from the member lists stored in the nodes' databases. If no member responds and there is
+        no snapshot, those lists are the only source of member IDs.
         """
         serving_names = {member.name for member in serving}
         serving_ids: set[int | None] = set()
@@ -486,13 +496,14 @@ class AssessmentInput:
     def find_misrecorded_members(
         self, cluster_id: int | None = None, *, settled: Collection[Member] = ()
     ) -> tuple[MisrecordedMember, ...]:
-        """Return the incorrect member list entries, based on the nodes' databases and the newest snapshot.
+        """Return the member list entries that are wrong according to the node databases or the newest snapshot.
 
-        Evidence about a member's voting role is accepted from any cluster. Evidence of a removal must come from the
-        cluster `cluster_id`, so removals are omitted if it is None.
+        A wrong voting role is reported regardless of which cluster the evidence comes from. A member is reported as
+        removed only if the evidence comes from the cluster with `cluster_id`. If `cluster_id` is None, no removals are
+        reported.
 
-        `settled` contains the members of the live list that cannot be in the middle of a promotion. For these members,
-        the Raft configuration in a running member's database is current.
+        `settled` lists the current members that are known not to be in the middle of a promotion. Their roles can
+        safely be compared with the Raft configuration stored in a running member's database.
         """
         entries: list[MisrecordedMember] = []
         settled_ids = {member.id for member in settled}

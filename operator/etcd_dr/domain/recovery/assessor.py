@@ -89,7 +89,8 @@ def assess(inputs: AssessmentInput) -> Assessment:
             *_member_list_notes(view, table, members),
             *(
                 hint(
-                    f"the data on {node} has a modification time in the future: {describe_future_time(at, now=inputs.at)}",
+                    f"the data on {node} has a modification time in the future: "
+                    f"{describe_future_time(at, now=inputs.at)}",
                     CHECK_CLOCKS_HINT,
                 )
                 for node, at in future_times.items()
@@ -121,7 +122,10 @@ def assess(inputs: AssessmentInput) -> Assessment:
 
 
 def _without_guessed_cause(member: MemberAssessment) -> MemberAssessment:
-    """Clear the `MANIFEST_WRONG` cause if the node was not inspected, because local settings may be at fault."""
+    """Return the member without the `MANIFEST_WRONG` cause if its node was not inspected.
+
+    Without an inspection, that cause is only a guess, because the settings on this machine could be wrong instead.
+    """
     is_guess = member.cause is Cause.MANIFEST_WRONG and member.node_state.value is None
     return replace(member, cause=Cause.NONE) if is_guess else member
 
@@ -139,7 +143,10 @@ def _build_view(inputs: AssessmentInput) -> ClusterView:
 
 
 def _without_modification_time(inspection: NodeInspection) -> NodeInspection:
-    """Remove the data's modification time, so that a wrong clock cannot affect loss estimates or rankings."""
+    """Return a copy of the inspection without the modification time of the node's data.
+
+    This prevents an incorrect clock from affecting data loss estimates or rankings.
+    """
     state = inspection.node_state.value
     if state is None or state.data is None:
         return inspection
@@ -148,11 +155,11 @@ def _without_modification_time(inspection: NodeInspection) -> NodeInspection:
 
 
 def _determine_cluster_id(inputs: AssessmentInput, view: ClusterView) -> tuple[int | None, str]:
-    """Return the cluster ID and a warning, which is set if the chosen ID is from the nodes and differs from the store.
+    """Determine the cluster ID, and return it together with a warning or an empty string.
 
-    Live members take precedence over the data on the nodes, which takes precedence over the store. If no node has an ID
-    that the store has recorded, the ID on a majority of the nodes is used, because the cluster may have been recovered
-    with another tool.
+    The ID is taken from the live members, the data on the nodes or the store, in that order of preference. If none of
+    the nodes has an ID that is recorded in the store, the cluster may have been recovered with another tool. In that
+    case, the ID found on a majority of the nodes is used, and the warning reports the mismatch.
     """
     if view.cluster_id is not None:
         return view.cluster_id, ""
@@ -174,7 +181,10 @@ def _determine_cluster_id(inputs: AssessmentInput, view: ClusterView) -> tuple[i
             return common_id, ""
         if node_count >= quorum_size(len(inputs.inspections)):
             stored = ", ".join(map(format_etcd_id, known_ids))
-            warning = f"the store has cluster ID {stored}, but the data on the nodes has cluster ID {format_etcd_id(common_id)}"
+            warning = (
+                f"the store has cluster ID {stored}, but the data on the nodes has cluster ID "
+                f"{format_etcd_id(common_id)}"
+            )
             return common_id, warning
     return (known_ids[-1] if known_ids else None), ""
 
@@ -242,7 +252,10 @@ def _mark_stuck_learner(member: MemberAssessment, evidence: ClusterEvidence) -> 
 
 
 def _highest_observed_revision(inputs: AssessmentInput, members: Sequence[MemberAssessment]) -> int | None:
-    """Return the highest revision from any source. Other clusters are included, because overestimating is safe."""
+    """Return the highest revision observed in any source.
+
+    Revisions from other clusters are included, because it is safe to overestimate this value.
+    """
     live = [m.revision for m in members if m.revision is not None]
     stored = [s.summary.revision for s in inputs.snapshots]
     foreign = [e.latest_status.revision for e in inputs.observation.endpoints if e.latest_status is not None]
@@ -257,7 +270,7 @@ def _highest_observed_revision(inputs: AssessmentInput, members: Sequence[Member
 def _highest_member_revision(members: Sequence[MemberAssessment]) -> int | None:
     """Return the highest revision among this cluster's members.
 
-    Snapshots are ignored because they may have diverged.
+    Snapshots are ignored, because their data may have diverged from the members' data.
     """
     cluster_members = (member for member in members if member.verdict is not MemberVerdict.FOREIGN)
     return max((member.revision for member in cluster_members if member.revision is not None), default=None)
@@ -344,8 +357,8 @@ def _unknown_if_not_reached(member: MemberAssessment) -> MemberAssessment:
 def _find_access_problem(inputs: AssessmentInput, *, has_quorum: bool) -> str:
     """Describe the problem that prevents this machine from querying the members, or return an empty string.
 
-    A response from one member without quorum does not rule out such a problem. That member may be partitioned, while
-    the majority rejects etcd-dr and still serves other clients.
+    There can be an access problem even if one member responds and reports that it has no quorum. That member may be
+    partitioned from a majority that rejects connections from etcd-dr but still serves other clients.
     """
     endpoints = inputs.observation.endpoints
     failures = [(e, e.status.failure) for e in endpoints if e.status.failure is not None]

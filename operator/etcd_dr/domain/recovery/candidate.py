@@ -24,9 +24,10 @@ from etcd_dr.hints import ShellCommand, hint
 class LogRestorePoint(BaseModel):
     """A restore point that is reached by replaying the change log on top of a snapshot.
 
-    The digest covers the changes themselves, because log segments may be merged later. A machine that resumes the
-    recovery therefore either builds the same database or reports an error. Releases without point-in-time recovery
-    reject a step that contains this record, so they never restore only the snapshot by mistake.
+    The digest is computed from the changes rather than from the log segments, which may be merged later. It ensures
+    that a machine that resumes the recovery either builds the same database or reports an error. Releases without
+    point-in-time recovery reject any step that contains this record, so they cannot accidentally restore the snapshot
+    without its changes.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -77,8 +78,8 @@ class PreconditionFields(TypedDict, total=False):
 class Preconditions:
     """The unmet preconditions of a recovery candidate.
 
-    `obstacle` is empty if the candidate is possible. `manual_steps` are instructions, in full sentences, for removing
-    it.
+    `obstacle` explains why the candidate cannot be used, and is empty if it can. `manual_steps` contains instructions,
+    in full sentences, for removing the obstacle.
     """
 
     obstacle: str = ""
@@ -102,7 +103,8 @@ class Preconditions:
     def candidate_fields(self) -> PreconditionFields:
         """Return the preconditions as keyword arguments for `Candidate`.
 
-        If there is an obstacle, the flags are omitted because they cannot override it.
+        If an obstacle blocks the candidate, the result omits the required command-line flags, because no flag can
+        override an obstacle.
         """
         if self.obstacle:
             return {"obstacle": self.obstacle}
@@ -132,7 +134,10 @@ class Candidate(BaseModel):
     summary: str
     reasons: tuple[str, ...] = ()
     warnings: tuple[str, ...] = Field(default=(), exclude=True)
-    """The entries of `reasons` to display as warnings. They are not stored, so earlier releases can read the plan."""
+    """The entries of `reasons` to display as warnings.
+
+    This field is omitted from the stored plan, so that earlier releases can still read the plan.
+    """
     obstacle: str = ""
     is_recommended: bool = False
     loss: Loss

@@ -92,7 +92,10 @@ class _RestoreEffect(Enum):
 
 @dataclass(slots=True)
 class _ChangedKey:
-    """Whether a key existed at the restore point and whether it exists after its last change, at `revision`."""
+    """Records whether a key existed at the restore point and whether it exists after its last change.
+
+    `revision` is the revision of that last change.
+    """
 
     existed: bool
     exists: bool = False
@@ -106,10 +109,10 @@ class _ChangedKey:
 
 
 class DiscardedWritesCollector:
-    """Collects the changes after a restore point to summarize what a restore would discard.
+    """Collects the changes made after a restore point, in order to summarize what a restore would discard.
 
-    Changes must be added in revision order. Each key is counted once, by its net change. Changes to Events and Leases
-    are only totaled, because they are numerous and rarely matter.
+    Changes must be added in revision order. Each key is counted once, according to the net effect of its changes. For
+    Kubernetes Events and Leases, only a total count is kept, because they change often and rarely matter.
     """
 
     def __init__(self, revision: int) -> None:
@@ -119,7 +122,7 @@ class DiscardedWritesCollector:
         self._ephemeral_change_count = 0
 
     def add(self, changes: Iterable[ChangeEvent]) -> None:
-        """Add the changes of one log segment. A revision must not be split across calls."""
+        """Add the changes from one log segment. All changes of a revision must be passed in the same call."""
         previous_revision = self.revision
         for change in changes:
             if change.revision > previous_revision:

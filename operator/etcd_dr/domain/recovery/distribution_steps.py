@@ -34,7 +34,10 @@ def with_distribution_steps(candidate: Candidate, assessment: Assessment) -> Can
 
 
 def requires_node_changes(candidate: Candidate) -> bool:
-    """Return whether the candidate requires changes on the nodes. Alarm repairs need only the etcd API."""
+    """Return whether the recovery candidate requires changes on the nodes.
+
+    Clearing an alarm requires no such changes, because it is done through the etcd API.
+    """
     return candidate.way is not RecoveryMethod.NOTHING and candidate.target not in ALARM_CAUSES
 
 
@@ -53,7 +56,9 @@ def _manual_steps(candidate: Candidate, assessment: Assessment, server: Distribu
                         "Its node cannot rejoin until the member is removed. Run this command on a healthy server:",
                         ShellCommand(command),
                     )
-                yield f"{member.node}: {(_member_server(member) or server).rejoin_hint(has_data=_may_have_data(member))}"
+                yield (
+                    f"{member.node}: {(_member_server(member) or server).rejoin_hint(has_data=_may_have_data(member))}"
+                )
         case RecoveryMethod.RESTORE if server.distribution is not K0S:
             first = next((member for member in assessment.members if _member_server(member)), None)
             restore_point_argument = (

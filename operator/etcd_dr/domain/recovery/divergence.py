@@ -18,7 +18,10 @@ SMALL_DATABASE_BYTES = 256 << 20
 
 @dataclass(frozen=True, slots=True)
 class Divergence:
-    """The result of comparing the live members' data. `conflict` is set if the correct data cannot be determined."""
+    """The result of comparing the data of the live members.
+
+    `conflict` is set if it is unclear which members have the correct data.
+    """
 
     outliers: Mapping[int, str] = field(default_factory=dict)
     matching: frozenset[int] = frozenset()
@@ -26,13 +29,14 @@ class Divergence:
 
 
 def detect_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
-    """Compare the live members by hash and by revision to find those whose data differs.
+    """Compare the live members by hash and by revision to find members whose data differs.
 
-    Hashes are comparable only at the same revision and compact revision. They cover only the revisions that all members
-    have, so members are also checked for revisions that no Raft entry accounts for (etcd-io/etcd#13766).
+    Two hashes can be compared only if they were computed at the same revision and compact revision. The hashes
+    therefore cover only the revisions that all members have. A second check detects members that have more revisions
+    than their Raft entries could have produced (etcd-io/etcd#13766).
 
-    The majority is assumed to be correct. If there is no majority or the leader differs from it, the result is a
-    conflict that the user must resolve.
+    The majority is assumed to have the correct data. If there is no majority, or if the leader disagrees with the
+    majority, the result is a conflict that the user must resolve.
     """
     by_hash = _compare_hashes(view, hashes)
     if by_hash.outliers or by_hash.conflict:
@@ -72,10 +76,11 @@ def _compare_hashes(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Diverg
 
 
 def _compare_revisions(view: ClusterView) -> Divergence:
-    """Compare the revisions of each pair of members.
+    """Detect diverged members by comparing the revisions of each pair of members.
 
-    Members without a leader can be compared only by hash. After a crash, a member may have applied more entries than it
-    knows to be committed, and so report a higher revision than its peers at the same applied index.
+    This check does not apply to members without a leader, which can be compared only by hash. After a crash, such a
+    member may have applied more entries than it knows to be committed. It can then report a higher revision than its
+    peers at the same applied index, even though its data is correct.
     """
     mismatches: dict[int, set[int]] = defaultdict(set)
     for (left, left_status), (right, right_status) in combinations(view.statuses, 2):
@@ -111,7 +116,10 @@ def _classify_difference(
 
 @dataclass(frozen=True, slots=True)
 class MemberHashRequest:
-    """The endpoints to send a HashKV request to, by member ID, and the newest revision that all of them have."""
+    """The parameters of a HashKV request that is sent to several members.
+
+    It contains the endpoints, keyed by member ID, and the newest revision that all of these members have.
+    """
 
     endpoints: dict[int, str]
     revision: int

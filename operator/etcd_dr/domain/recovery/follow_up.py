@@ -1,7 +1,7 @@
 """The tasks that the user must perform after a recovery.
 
 A new cluster has different revisions and may be missing the latest writes. Clients of the old cluster do not detect
-this, so they must be restarted. Otherwise, API servers serve stale objects from their watch caches
+this, so they must be restarted. Without a restart, API servers serve stale objects from their watch caches
 (kubernetes/kubernetes#118501), and kubelets run pods that do not match the restored data
 (kubernetes/kubernetes#131115).
 """
@@ -92,7 +92,10 @@ _UNCONFIGURED_MEMBER_HINT = hint(
     "moves the member's old data aside:",
     ShellCommand("etcd-dr recover run"),
 )
-"""Advice for an excluded member whose machine was never inspected. The advice must not put its data at risk."""
+"""Advice about a member that was excluded from the new cluster and whose machine was never inspected.
+
+Following this advice must not endanger the member's data.
+"""
 _HELM_RELEASE_HINT = hint(
     "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. etcd-dr then uses "
     "its old settings for the store, the schedule and retention.",
@@ -117,7 +120,10 @@ def follow_up_tasks(
     emptied_nodes: Collection[str] = (),
     is_restore: bool = False,
 ) -> tuple[str, ...]:
-    """Return the user's remaining tasks. `new_cluster` is None if the existing cluster is kept."""
+    """Return the tasks that the user must perform after the recovery.
+
+    `new_cluster` is None if the recovery keeps the existing cluster.
+    """
     cluster = assessment.cluster
     is_talos = assessment.is_talos
     leaves_data = any(m.node in emptied_nodes and not m.is_empty for m in assessment.members)

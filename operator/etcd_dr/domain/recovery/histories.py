@@ -1,14 +1,15 @@
-"""Group members by data history, and describe the data that is lost by choosing one history over the others.
+"""Group members by data history, and describe the data that is lost by choosing one history.
 
 A history is the sequence of writes made by one cluster. Members can have different histories if a snapshot is restored
-on only one node, a wiped node bootstraps its own cluster, or members of two clusters are mixed. Revisions of different
-histories cannot be compared, so the loss is not reported as a revision count.
+on only one node, a wiped node bootstraps its own cluster, or members of two clusters are mixed. Revisions from
+different histories cannot be compared, so the loss is not reported as a revision count.
 
-A member of the same cluster also counts as a separate history if it has revisions that its Raft entries cannot account
-for. This can happen if different snapshots were restored manually.
+A member of the same cluster also has a separate history if it has more revisions than its Raft entries could have
+produced. This can happen if different snapshots were restored manually.
 
-A restore by another tool without a revision bump starts a history that is newer than the change log but has lower
-revisions for a while. Only the user knows which to keep, so both are offered and neither is recommended.
+If another tool restores a snapshot without bumping the revision, the resulting history is newer than the change log but
+initially has lower revisions. Only the user can decide which history to keep, so both are offered and neither is
+recommended.
 """
 
 from __future__ import annotations
@@ -64,10 +65,13 @@ def diverged_members(assessment: Assessment) -> tuple[MemberAssessment, ...]:
 
 
 def count_extra_revisions(assessment: Assessment, member: MemberAssessment) -> int:
-    """Return a lower bound on the number of revisions that a damaged member has and the intact members lack.
+    """Return a lower bound on the number of revisions that a damaged member has but the intact members lack.
 
-    Members are queried one at a time, so one revision is allowed for each additional applied Raft entry. If quorum is
-    lost, a member with an intact database is an ordinary rebuild source, and the result is 0.
+    Members are queried one at a time, so writes can occur between the queries. To compensate, one revision is
+    subtracted for each additional Raft entry that the damaged member has applied.
+
+    Returns 0 if quorum is lost and the member's database is intact, because the member is then treated like any other
+    source for a rebuild.
     """
     is_survivor = member.can_be_source and not assessment.has_quorum
     if member.verdict is not MemberVerdict.DAMAGED or is_survivor or member.revision is None:
@@ -81,7 +85,10 @@ def count_extra_revisions(assessment: Assessment, member: MemberAssessment) -> i
 
 
 def list_histories(assessment: Assessment) -> tuple[DataHistory, ...]:
-    """Return the members' histories with this cluster's first, or an empty tuple if no member has diverged."""
+    """Return the distinct data histories of the members, starting with the history of this cluster.
+
+    Returns an empty tuple if no member has diverged.
+    """
     others = _diverged_histories(assessment)
     cluster_members = _cluster_members(assessment)
     cluster_history = [DataHistory.of(cluster_members, assessment.cluster_id)] if cluster_members else []
@@ -101,10 +108,10 @@ def _diverged_histories(assessment: Assessment) -> list[DataHistory]:
 
 
 def blocking_diverged_members(assessment: Assessment) -> tuple[MemberAssessment, ...]:
-    """Return the diverged members that prevent any recovery method from being recommended.
+    """Return the diverged members that prevent the planner from recommending a recovery method.
 
-    Members that were bootstrapped again on empty disks are excluded. The earlier data is preferred over theirs, and
-    their new writes are reported as a loss.
+    The result excludes members that were bootstrapped again on empty disks. In that case, the planner prefers the
+    original data and reports the writes made since the bootstrap as lost.
     """
     return tuple(member for member in diverged_members(assessment) if not member.is_rebootstrapped)
 
@@ -121,7 +128,8 @@ def replacement_loss(assessment: Assessment, member: MemberAssessment) -> Loss:
         cluster_revision = _highest_revision(_cluster_members(assessment))
         return Loss(
             text=f"at least {format_count(extra_revisions, 'revision')} stored only on {member.name} "
-            f"(at revision {member.revision}; the other members are at revision {cluster_revision}). {_MOVED_ASIDE_NOTE}"
+            f"(at revision {member.revision}; the other members are at revision {cluster_revision}). "
+            f"{_MOVED_ASIDE_NOTE}"
         )
     if member not in assessment.foreign_members:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
@@ -132,7 +140,8 @@ def replacement_loss(assessment: Assessment, member: MemberAssessment) -> Loss:
         return Loss(seconds=0.0, revisions=0, text=text) if differs else NO_LOSS
     revision = f" (revision {member.revision})" if member.revision is not None else ""
     return Loss(
-        text=f"all data that exists only on {member.name}{revision}. That member has diverged from the cluster. {_MOVED_ASIDE_NOTE}"
+        text=f"all data that exists only on {member.name}{revision}. That member has diverged from the cluster. "
+        f"{_MOVED_ASIDE_NOTE}"
     )
 
 

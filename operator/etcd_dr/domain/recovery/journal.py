@@ -108,7 +108,7 @@ class JournalProgress:
     last_failure: JournalEntry | None = None
     started_at: datetime | None = None
     paused_steps: frozenset[str] = frozenset()
-    """The steps at which the recovery paused for the user."""
+    """The steps at which the recovery paused to wait for the user."""
     finished_at: datetime | None = None
 
     @classmethod
@@ -254,10 +254,11 @@ def plan_document(plan: Plan) -> dict[str, Any]:
 
 
 def parse_plan_file(body: bytes, *, subject: str) -> Plan:
-    """Parse a plan file and verify its digest, if it has one. `subject` identifies the file in error messages.
+    """Parse a plan file and verify its digest, if it has one.
 
-    Raises JournalDamaged if the file is invalid, has an unsupported version or does not match its digest. Unknown
-    fields are also rejected, because they could describe work that this release would skip.
+    `subject` identifies the file in error messages. Raises JournalDamaged if the file is invalid, has an unsupported
+    version or does not match its digest. Unknown fields are also rejected, because they could describe actions that
+    this release would silently skip.
     """
     if len(body) > MAX_PLAN_BYTES:
         raise _invalid_plan_error(subject, "the file is too large")

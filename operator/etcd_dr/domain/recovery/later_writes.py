@@ -1,10 +1,10 @@
 """Count the writes that are missing from the data source of a recovery.
 
-A history is a sequence of writes in one Raft log. A restore starts a new history, and so does a bootstrap on empty
-disks. The difference between two revisions is a number of writes only if both belong to the same history.
+A history is the sequence of writes in one Raft log. Restoring a snapshot or bootstrapping on empty disks starts a new
+history. Writes can be counted by subtracting two revisions only if both revisions belong to the same history.
 
-The count is exact only while the cluster has quorum. Otherwise, it is a lower bound, because a lost or stopped member
-may have acknowledged writes that appear nowhere else.
+The count is exact while the cluster has quorum. Without quorum, the count is a lower bound, because a lost or stopped
+member may have acknowledged writes that are not recorded anywhere else.
 """
 
 from __future__ import annotations
@@ -20,12 +20,18 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count
 
 _IN_FLIGHT_ENTRIES = 10
-"""The tolerance for comparing a member's revision with its applied index, which etcd does not read atomically."""
+"""The tolerance, in Raft entries, for comparing a member's revision with its applied index.
+
+It is needed because etcd does not read the two values atomically.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class LaterWrites:
-    """The number of writes after a restore point. `unknown_reason` is set if no lower bound can be determined."""
+    """The number of writes made after a restore point.
+
+    If not even a lower bound can be determined, `unknown_reason` explains why.
+    """
 
     at_least: int = 0
     is_exact: bool = False
@@ -37,7 +43,10 @@ class LaterWrites:
 
     @property
     def message_suffix(self) -> str:
-        """A sentence about the lost revisions, if any, to append to a message that has no final period."""
+        """A sentence that reports the number of lost revisions, or an empty string if there is nothing to report.
+
+        The text starts with a period, so that it can be appended to a message that does not end with one.
+        """
         if self.unknown_reason:
             return f". The number of lost revisions is unknown, because {self.unknown_reason}"
         if self.is_exact:
@@ -60,7 +69,10 @@ class _HistoryPosition:
 def writes_after_restore_point(
     assessment: Assessment, snapshots: Sequence[Snapshot], base: Snapshot, *, revision: int
 ) -> LaterWrites:
-    """Count the writes after `revision`, which is the revision of `base` or of a later point in its change log."""
+    """Count the writes that were made after `revision`.
+
+    `revision` is either the revision of the `base` snapshot or a later revision in its change log.
+    """
     members = [member for member in assessment.members if member.has_cluster_data and member.revision is not None]
     later = [snapshot for snapshot in _cluster_snapshots(assessment, snapshots) if snapshot.order > base.order]
     if base.summary.is_imported:
@@ -108,9 +120,10 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
 
 
 def may_have_been_bootstrapped_since(assessment: Assessment, snapshot: Snapshot) -> bool:
-    """Return whether every inspected data directory was created in the same second as the snapshot, or later.
+    """Return whether the cluster may have been bootstrapped again since the snapshot was taken.
 
-    A cluster that was bootstrapped again keeps its IDs, and can catch up with the snapshot's revision.
+    This is the case if every inspected data directory was created in the same second as the snapshot or later. IDs and
+    revisions cannot rule it out, because the new cluster has the same IDs and can reach the snapshot's revision.
     """
     members = [member for member in assessment.members if member.has_cluster_data and member.revision is not None]
     return bool(members) and all(_was_created_after(member, snapshot) for member in members)

@@ -46,7 +46,10 @@ class Loss(RecoveryRecord):
 
 
 NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="nothing")
-"""Scripts match this text in JSON output and stored records, so it must not change. Display it with `loss_label`."""
+"""The `Loss` value for a recovery method that loses no data.
+
+Its text must not change, because scripts match it in JSON output and stored records. Use `loss_label` to display it.
+"""
 
 
 def loss_label(text: str) -> str:
@@ -66,7 +69,10 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     if last_write is not None and seconds == 0 and not later.message_suffix:
         return NO_LOSS
     clock = " by the store's clock" if snapshot.clock_lead else ""
-    text = f"up to {format_duration_estimate(seconds)} of writes (all writes after {format_timestamp(snapshot.taken_at)}{clock})"
+    text = (
+        f"up to {format_duration_estimate(seconds)} of writes (all writes after "
+        f"{format_timestamp(snapshot.taken_at)}{clock})"
+    )
     if last_write is not None:
         text += f". The last write was at {format_timestamp(last_write)}"
     elif not assessment.has_quorum:
@@ -84,7 +90,8 @@ def restore_loss_after_data_loss(assessment: Assessment, regression: RevisionReg
     so_far = f" (up to {format_count(regression.new_revisions, 'revision')} so far)" if regression.new_revisions else ""
     return Loss(
         seconds=seconds,
-        text=f"up to {format_duration_estimate(seconds)} of writes (all writes after {format_timestamp(at)}). The restore discards all "
+        text=f"up to {format_duration_estimate(seconds)} of writes (all writes after {format_timestamp(at)}). The "
+        "restore discards all "
         f"writes made since the cluster lost its data{so_far}. The number of writes between the restore point "
         "and the data loss is unknown",
     )
@@ -99,11 +106,11 @@ def with_missing_data(loss: Loss, regression: RevisionRegression) -> Loss:
 
 
 def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: LaterWrites) -> Loss:
-    """Return the data loss from rebuilding the cluster from the survivor's database.
+    """Return the data loss caused by rebuilding the cluster from a surviving member's database.
 
-    Recent writes may be missing even if no loss is detected. The leader acknowledges a write as soon as it has applied
-    it, before the followers do. A stopped member may also have writes only in its WAL, because etcd commits to the
-    database every 100 ms (defaultBatchInterval in server/storage/backend).
+    Even if no loss is detected, recent writes may be missing for two reasons. First, the leader acknowledges a write
+    before the followers have applied it. Second, a stopped member's latest writes may exist only in its WAL, because
+    etcd commits to the database every 100 ms (defaultBatchInterval in server/storage/backend).
     """
     if survivor.revision is None:
         return Loss(
@@ -117,7 +124,8 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
         seconds = max(0.0, (last_alive_at - written_at).total_seconds()) if written_at and last_alive_at else None
         return Loss(
             seconds=seconds,
-            text=f"at least {format_count(later.at_least, 'revision')} that the cluster committed but {survivor.name} never "
+            text=f"at least {format_count(later.at_least, 'revision')} that the cluster committed but {survivor.name} "
+            "never "
             "applied",
         )
     missing = []
@@ -133,10 +141,10 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
 def end_of_log_loss(
     assessment: Assessment, later: LaterWrites, *, at: datetime, segment_interval: timedelta | None
 ) -> Loss:
-    """Return the data loss from restoring to the end of the change log, which is at time `at`.
+    """Return the data loss caused by restoring to the end of the change log.
 
-    `segment_interval` is the longest interval between recent log segments. It limits the loss if recording continued
-    until the failure.
+    `at` is the time at which the log ends. `segment_interval` is the longest interval between recent log segments. If
+    changes were recorded until the cluster failed, at most that interval of writes is lost.
     """
     restored_note = f"All writes up to {format_timestamp(at)} are restored"
     last_write = last_possible_write_time(assessment)
@@ -147,7 +155,8 @@ def end_of_log_loss(
         return Loss(
             seconds=seconds,
             revisions=later.revisions,
-            text=f"the last {format_duration_estimate(seconds)} of writes before the failure. {restored_note}{later.message_suffix}",
+            text=f"the last {format_duration_estimate(seconds)} of writes before the failure. "
+            f"{restored_note}{later.message_suffix}",
         )
 
     limit_note = ""
@@ -175,8 +184,9 @@ def point_in_time_loss(assessment: Assessment, later: LaterWrites, *, at: dateti
 def last_possible_write_time(assessment: Assessment) -> datetime | None:
     """Return the latest time at which the cluster could have acknowledged a write, or None if it is unknown.
 
-    A write requires a majority. If every possible majority includes an inspected member, no write was acknowledged
-    after the newest modification time of those members' data, allowing for its one-second resolution.
+    Every acknowledged write is stored on a majority of the members. If enough members were inspected, at least one of
+    them must have stored the last write. The result is then the newest modification time of their data, plus one second
+    to allow for the timestamp resolution.
     """
     voters = assessment.voters
     write_times = [m.written_at for m in voters if m.has_cluster_data and m.written_at is not None]

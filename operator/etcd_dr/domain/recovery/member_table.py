@@ -24,12 +24,15 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember, StoredMembers, correct_members
 
 _K3S_NAME_SUFFIX = re.compile(r"-[0-9a-f]{8}$", re.ASCII)
-"""The suffix that k3s and RKE2 append to the node name to form the member name. It is lost with the node's data."""
+"""Matches the suffix that k3s and RKE2 append to the node name to form the member name.
+
+If the node loses its data, the suffix is lost too.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class MemberTable:
-    """The cluster's members and their nodes, sorted by name and not yet evaluated.
+    """The cluster's members and their nodes, sorted by name, before their state is assessed.
 
     `source` describes where the member list came from. `removed` contains the members that appear in that list but are
     no longer in the Raft configuration.
@@ -111,8 +114,8 @@ def _raft_ignores_removed_members(view: ClusterView) -> bool:
 def _newest_database(inputs: AssessmentInput, view: ClusterView, cluster_id: int | None) -> DatabasePeek | None:
     """Return the node database with the highest applied index, or None if none is ahead of the live members.
 
-    The live member list can be outdated. If the other members are down, a removed member may keep running and report
-    its old list.
+    This database is needed because the live member list can be outdated. For example, if all other members are down, a
+    removed member may keep running and report its old member list.
     """
     databases = []
     for inspection in inputs.inspections:
@@ -133,11 +136,12 @@ def _applied_index(peek: DatabasePeek) -> int:
 
 
 def _was_removed(row: MemberAssessment, newest: DatabasePeek) -> bool:
-    """Return whether the member was removed after its own database was last written, according to `newest`.
+    """Return whether the `newest` database shows that the member has been removed from the cluster.
 
-    The two member lists must have at least two members in common, because a member that was bootstrapped again under
-    its old ID has an unrelated list. If a replacement member is listed for the node, the row still votes, regardless of
-    the node's data.
+    The member list in `newest` is compared with the older list in the member's own database. The lists must have at
+    least two members in common, because a member that was bootstrapped again under its old ID has an unrelated list.
+    Returns False if `newest` lists a replacement member for the node, because the node then counts as a voter
+    regardless of its data.
     """
     data = row.data
     if data is None or data.peek is None or data.member_id is None or row.id in newest.peer_urls:
@@ -193,9 +197,9 @@ def _match_nodes(
 def _match_criteria(
     member: Member, inspection: NodeInspection, cluster_id: int | None
 ) -> tuple[bool, bool, bool, bool, bool]:
-    """Return the result of each test for whether the member runs on this node, most reliable first.
+    """Test in several ways whether the member runs on this node, and return the results, most reliable first.
 
-    Peer URLs are compared first, because a replaced member has a new ID on the same node.
+    Peer URLs are more reliable than the member ID, because a replaced member gets a new ID but stays on the same node.
     """
     launch = inspection.launch
     data = inspection.data

@@ -2,11 +2,11 @@
 
 The first matching case applies:
 
-1. A member that responds as part of this cluster is healthy, without quorum or a learner, unless its data is known to
-   be wrong.
-2. A member that responds as part of another cluster is foreign.
-3. If the member does not respond but its node was inspected, it is wiped, foreign, damaged or down.
-4. Otherwise, the user's declaration applies. Without a declaration, the state is unknown.
+1. A member that responds as part of this cluster is classified as healthy, as lacking quorum or as a learner, unless
+   its data is known to be wrong.
+2. A member that responds as part of another cluster is classified as foreign.
+3. If the member does not respond but its node was inspected, it is classified as wiped, foreign, damaged or down.
+4. In all other cases, the state that the user declared is used. Without a declaration, the state is unknown.
 
 A declaration that contradicts an observation is reported and ignored. A data directory alone does not show whether its
 data is incomplete or has diverged, so it is compared with the rest of the cluster (`ClusterEvidence`).
@@ -72,12 +72,13 @@ class ClusterEvidence:
     recorded_revision: int = 0
 
     def is_wiped(self, row: MemberAssessment, data: DataState) -> bool:
-        """Return whether the data directory is empty or contains only the files that etcd creates on an empty disk.
+        """Return whether the data directory is empty or has only the files that etcd creates on an empty disk.
 
-        A wiped member that starts with its usual flags initializes the cluster again and waits for its peers. The
-        following cases do not count as wiped:
+        Those files appear when a wiped member starts with its usual flags, initializes the cluster again and waits for
+        its peers. A member is not considered wiped in the following cases:
 
-        - The files belong to another cluster, or a process has deleted files open that may contain data.
+        - The files belong to another cluster.
+        - A process still has open handles to deleted files, which may contain data.
         - The database has no member list yet, so the data may be in the WAL.
         - The member is a learner, which normally starts without keys.
         """
@@ -90,11 +91,11 @@ class ClusterEvidence:
     def detect_data_ahead_of_quorum(self, state: NodeReport, data: DataState) -> str:
         """Return evidence that the member's data is ahead of the running cluster, or an empty string.
 
-        A member can be ahead of the quorum only if the cluster lost data. For example, the first kubeadm node
-        bootstraps an empty cluster after a wipe, because its `--initial-cluster` lists only itself.
+        A member can be ahead of the quorum only if the cluster has lost data. For example, the first kubeadm node
+        bootstraps an empty cluster after it is wiped, because its `--initial-cluster` flag lists no other members.
 
-        A running member is compared only if the cluster was queried after the node was inspected. Otherwise, recent
-        writes could explain the difference.
+        If the member is running, the check requires that the cluster was queried after the node was inspected. In the
+        opposite order, writes between the two observations could make the member appear to be ahead.
         """
         live = [status for _, status in self.view.statuses if status.revision]
         is_stopped = state.is_running is False
@@ -117,9 +118,9 @@ class ClusterEvidence:
     def detect_later_bootstrap(self, data: DataState) -> str:
         """Return evidence that the running cluster was bootstrapped after `data` was created, or an empty string.
 
-        The check does not depend on revisions. A properly replaced member gets a new ID. If a member still has its
-        bootstrap ID but a much newer data directory, it was restarted on an empty disk, which a StatefulSet does
-        automatically.
+        The check uses member IDs and creation times instead of revisions. A properly replaced member gets a new ID. A
+        member that has its original ID but a much newer data directory must therefore have restarted on an empty disk.
+        In a StatefulSet, such a restart can happen automatically.
         """
         inputs = self.inputs
         created_at = data.created_at
@@ -154,10 +155,10 @@ class ClusterEvidence:
         return "CORRUPT" in self.alarms.get(member_id, ())
 
     def predates_recovery(self, cluster_id: int, revision: int | None) -> bool:
-        """Return whether data with another cluster ID is from before a recovery that created the current cluster.
+        """Return whether data with another cluster ID predates the recovery that created the current cluster.
 
-        A known ID is not enough. Members that start on empty disks return to the cluster's original ID, so the data
-        with the other ID can be the newer data.
+        Revisions are checked as well as IDs, because members that start on empty disks revert to the cluster's original
+        ID. In that case, the data with the other ID may be newer than the running cluster's data.
         """
         stored_ids = self.inputs.marker_cluster_ids
         current = max(self._current_revision_ranges(), key=lambda log: log.up_to, default=None)
@@ -470,8 +471,8 @@ class _MemberEvaluator:
     def _find_failure_cause(self, state: NodeReport, findings: Sequence[LogFinding]) -> FaultEvidence | None:
         """Return the reason why a member with intact data is down, or None if it is unknown.
 
-        The etcd log takes precedence over the state of the node. A failed startup is reported even if its error is not
-        recognized, because the next startup would fail in the same way.
+        A cause found in the etcd log takes precedence over a cause inferred from the state of the node. A failed
+        startup is reported even if the error is not recognized, because the next startup would fail in the same way.
         """
         if (finding := find_cause(findings)) is not None:
             return FaultEvidence(_format_log_finding(finding), finding.cause)
@@ -493,7 +494,8 @@ class _MemberEvaluator:
             self._evidence.append("the member does not match any configured node")
         elif inspection.node_state.failure is not None:
             self._evidence.append(
-                f"cannot inspect node {inspection.node} ({inspection.location}): {inspection.node_state.failure.message}"
+                f"cannot inspect node {inspection.node} ({inspection.location}): "
+                f"{inspection.node_state.failure.message}"
             )
         else:
             self._evidence.append(f"node {inspection.node} ({inspection.location}) was not inspected")
@@ -624,7 +626,10 @@ def _find_deleted_files(state: NodeReport | None) -> FaultEvidence | None:
 
 
 def _find_tls_failure(state: NodeReport | None, endpoint: EndpointObservation) -> FaultEvidence | None:
-    """Return evidence that the TLS handshake with a running member failed, or None. A restart would not fix this."""
+    """Return evidence that the TLS handshake with a running member failed, or None if there is no evidence.
+
+    Restarting the member would not fix such a failure.
+    """
     failure = endpoint.status.failure
     if failure is None or failure.code != TlsRefused.code:
         return None
@@ -643,8 +648,9 @@ def _find_tls_failure(state: NodeReport | None, endpoint: EndpointObservation) -
 def _find_peer_rejection(row: MemberAssessment, inputs: AssessmentInput) -> FaultEvidence | None:
     """Search the other members' logs for the reason why they reject this member's peer certificate.
 
-    The rejected member does not receive the reason. Its peers log it with the member ID every five seconds
-    (rafthttp/probing_status.go). Older log lines are ignored, because they may refer to a previous certificate.
+    The rejected member is not told the reason, but its peers log the reason and the member ID every five seconds
+    (rafthttp/probing_status.go). Only recent log lines are searched, because older lines may refer to a previous
+    certificate.
     """
     if row.id is None:
         return None

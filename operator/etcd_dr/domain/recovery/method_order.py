@@ -1,7 +1,7 @@
 """Sort recovery candidates by how much data they preserve, with the recommended method first.
 
-The data of a cluster that was bootstrapped again on empty disks ranks last at any revision, because it lacks all
-earlier writes.
+If a cluster was bootstrapped again on empty disks, candidates that keep its data are ranked last regardless of their
+revision, because that data lacks all earlier writes.
 """
 
 from __future__ import annotations

@@ -1,15 +1,18 @@
-"""Choose the members of a new cluster, predict their IDs and plan the steps that create it on nodes with a shell.
+"""Choose the members of a new cluster, predict their IDs and plan the steps that create the cluster.
+
+The steps are for nodes that provide shell access.
 
 - Each reachable node with known etcd settings gets one voting member. Learners become voters, because `etcdutl snapshot
   restore` cannot create learners and a learner usually replaces a lost voter. Members on other nodes are excluded, and
   can join later with empty data directories.
-- Member names and URLs come from the nodes' etcd settings, which the restored data must match. etcd allows duplicate
-  names, so the node name is appended to each duplicate.
-- The source data is verified before any node is changed. The exception is a stopped survivor, whose database is read
-  after its data directory has been copied. A deleted database that a process still has open is always fetched first.
+- Member names and URLs come from the nodes' etcd settings, because the restored data must match those settings. If
+  several members have the same name, which etcd allows, the node name is appended to each.
+- The source data is verified before any node is changed. The exception is a stopped member, whose database is read
+  after its data directory has been copied. If a database file was deleted but is still open in a process, it is always
+  fetched first.
 - Old data directories are moved aside and never deleted.
 - A restore preserves the NOSPACE alarm and the space used by deleted keys. A full database is defragmented before the
-  alarm is disarmed, because the first write would otherwise raise it again.
+  alarm is disarmed, so that the first write does not raise the alarm again.
 """
 
 from __future__ import annotations
@@ -62,7 +65,10 @@ _STARTUP_KEYS_PER_SECOND = 30_000  # One fifth of the measured rate, to allow fo
 
 @dataclass(frozen=True, slots=True)
 class NewMembers:
-    """The members selected for a new cluster. `excluded` maps each other member's name to the reason."""
+    """The members selected for a new cluster.
+
+    `excluded` maps the name of each excluded member to the reason for its exclusion.
+    """
 
     members: tuple[NewMember, ...]
     excluded: Mapping[str, str] = field(default_factory=dict)
@@ -157,11 +163,11 @@ def expected_cluster(members: Sequence[NewMember], token: str) -> ExpectedCluste
 
 
 def expected_ids(initial_cluster: Mapping[str, Sequence[str]], token: str) -> tuple[int, dict[str, int]]:
-    """Compute the cluster ID and the member IDs, by name, from the peer URLs and the cluster token.
+    """Compute the cluster ID and a mapping of member names to IDs from the peer URLs and the cluster token.
 
-    This is the algorithm that etcd uses at bootstrap and in `etcdutl snapshot restore` (NewMember, computeMemberId and
-    genID in server/etcdserver/api/membership). It does not apply to members added to a running cluster, whose IDs also
-    depend on a timestamp.
+    etcd uses the same algorithm at bootstrap and in `etcdutl snapshot restore` (NewMember, computeMemberId and genID in
+    server/etcdserver/api/membership). The algorithm does not apply to members added to a running cluster, because their
+    IDs also depend on a timestamp.
     """
     members = {name: compute_member_id(urls, token) for name, urls in initial_cluster.items()}
     return compute_cluster_id(members.values()), members
@@ -205,12 +211,12 @@ class NewClusterSpec:
 def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the steps that create a new cluster to `plan`.
 
-    1. Fetch and verify the source, and wait for any manual steps.
+    1. Fetch and verify the source data, and wait for the user to complete any manual steps.
     2. Stop the etcd clients, and build the new data directories.
     3. Stop etcd, and back up the surviving data.
     4. Replace the data and start the members.
     5. Disarm inherited alarms and verify the cluster.
-    6. Start the clients on all nodes before any long wait for one of them, and take a snapshot.
+    6. Start the clients and take a snapshot. The clients on all nodes are started before any lengthy readiness check.
     """
     assessment = plan.assessment
     members = spec.membership.members
@@ -289,8 +295,8 @@ def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec, *, copie
 def _members_to_copy(assessment: Assessment, membership: NewMembers) -> list[MemberAssessment]:
     """Return the members on the new cluster's nodes whose data should be backed up to this machine.
 
-    Members that are down are included even if their database could not be read, because a running process can prevent
-    that. Diverged members are included because the user may need their data later.
+    A member that is down is included even if its database could not be read, because a running process may have blocked
+    access to the file. Diverged members are included because the user may need their data later.
     """
     diverged = diverged_members(assessment)
     return [
@@ -316,10 +322,11 @@ def _restore_companions(plan: StepList, spec: NewClusterSpec) -> None:
 
 
 def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
-    """Add the steps that start the members, one at a time if a kubelet runs them and otherwise in parallel.
+    """Add the steps that start the members of the new cluster.
 
-    kubeadm sets `--initial-corrupt-check`, which makes a member request its peers' hashes before it serves requests.
-    Members that start simultaneously wait 7 s for each other (getPeerHashKVs in server/etcdserver/corrupt.go).
+    Members normally start in parallel, but members that a kubelet runs start one at a time. This is because kubeadm
+    sets `--initial-corrupt-check`, which makes each member request its peers' hashes before it serves requests. If such
+    members started simultaneously, they would wait 7 s for each other (getPeerHashKVs in server/etcdserver/corrupt.go).
     """
     if get_platform(plan.assessment.platform).has_kubelet:
         for node in nodes:
@@ -382,7 +389,10 @@ def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
         plan.add(steps.FetchSurvivor, member=survivor.name, node=survivor.node, endpoint=endpoint, **fields)
         return
     if spec.restore_point is not None:
-        title = f"download and verify snapshot {spec.source.name} and the change log up to {format_timestamp(spec.restore_point.at)}"
+        title = (
+            f"download and verify snapshot {spec.source.name} and the change log up to "
+            f"{format_timestamp(spec.restore_point.at)}"
+        )
         password = _UPDATE_PASSWORD if spec.is_auth_enabled else ""
         check = (
             "the checksums of the snapshot and the change log match, no revision is missing, and every database "
@@ -432,9 +442,10 @@ def quota_usage_by_member(observation: Observation) -> dict[int, QuotaUsage]:
 def quota_increase_steps(
     assessment: Assessment, source: MemberAssessment, nodes: Sequence[str], quota_usage: Mapping[int, QuotaUsage]
 ) -> tuple[str, ...]:
-    """Return instructions for increasing the etcd quota if the source's data has reached it, or an empty tuple.
+    """Return instructions for increasing the etcd quota, or an empty tuple if no increase is needed.
 
-    Defragmentation cannot free space that is in use, so the user must increase the quota before etcd is stopped.
+    An increase is needed if the source member's data fills the quota, because defragmentation cannot free space that is
+    in use. The user must increase the quota before the recovery stops etcd.
     """
     usage = quota_usage.get(source.id) if source.id is not None else None
     if usage is None or usage.in_use_bytes < usage.quota_bytes:
@@ -459,9 +470,11 @@ def quota_increase_steps(
 def add_alarm_steps(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the steps that free database space and disarm the alarms inherited from the source data.
 
-    A stopped survivor's alarms are unknown until the new cluster runs, so its steps are always planned and do nothing
-    if there is no alarm. Replaying the change log can make the database larger than the original, because the replay
-    does not reuse free pages.
+    If the source is a stopped member, its alarms are unknown until the new cluster is running. The steps are always
+    added in that case, and they do nothing if there is no alarm.
+
+    Space is also freed if replaying the change log could make the database exceed the default quota. This can happen
+    because the replay does not reuse free pages.
     """
     kinds = sorted({alarm.partition(":")[0] for alarm in spec.source.alarms})
     members = spec.membership.members

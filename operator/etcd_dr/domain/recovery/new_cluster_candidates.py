@@ -1,8 +1,8 @@
 """Build the recovery candidates that create a new cluster from a surviving member or from a snapshot.
 
-Both methods are intended for a permanent loss of quorum, and each candidate explains how its source compares with the
-other. If members have diverged, each version of the data gets an additional rebuild candidate, which the user must
-select explicitly.
+Both methods are intended for a permanent loss of quorum. Each candidate explains how the member's data compares with
+the snapshot. If members have diverged, an additional rebuild candidate is created for each version of the data, and the
+user must select it explicitly.
 """
 
 from __future__ import annotations
@@ -83,9 +83,9 @@ _UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
 
 @dataclass(frozen=True, slots=True)
 class NewClusterCandidates:
-    """The rebuild and restore candidates.
+    """The candidates for rebuilding the cluster from a member and for restoring it from a snapshot.
 
-    `has_unreadable_data` means that a member may have newer data than any source.
+    `has_unreadable_data` is true if a member's data could not be read and may be newer than every available source.
     """
 
     rebuild: Candidate
@@ -145,7 +145,7 @@ class RecoverySituation:
     def estimate_seconds(self, *, source_seconds: float, plain_bytes: int, keys: int | None = None) -> float | None:
         """Estimate the recovery's duration, including `source_seconds` for fetching the data.
 
-        Returns None on Talos, for which there are no measurements.
+        Returns None on Talos, because no timing measurements are available for that platform.
         """
         if self.assessment.is_talos:
             return None
@@ -362,7 +362,10 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     summary = f"restore the cluster from snapshot {snapshot.id} (revision {database.revision})"
     if restore_point is not None:
         changes = f"snapshot {snapshot.id} and {format_count(restore_point.changes, 'later change')}"
-        summary = f"restore the cluster to {format_timestamp(restore_point.at)} (revision {restore_point.revision}) from {changes}"
+        summary = (
+            f"restore the cluster to {format_timestamp(restore_point.at)} (revision {restore_point.revision}) from "
+            f"{changes}"
+        )
 
     manual_steps = preconditions.manual_steps
     # Do not suggest a manual restore if the old cluster may still have newer data.
@@ -455,10 +458,10 @@ def _discard_warning(assessment: Assessment, *, is_point_in_time: bool = False) 
 
 
 def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_time: bool = False) -> Preconditions:
-    """Return the preconditions for replacing a cluster that has quorum, may regain it or is in an unknown state.
+    """Return the preconditions for replacing a cluster that has quorum or might regain it.
 
-    `is_point_in_time` is true if the user specified a time or revision. The user then intends to discard later writes,
-    so `--roll-back` is accepted even if the members were only stopped.
+    `is_point_in_time` is true if the user asked to restore to a specific time or revision. Because such a user intends
+    to discard later writes, `--roll-back` is accepted even if the members are merely stopped and could be restarted.
     """
     if assessment.access_problem:
         return Preconditions(assessment.access_problem)
@@ -487,10 +490,11 @@ def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_t
 
 
 def _is_survivor_newer(survivor: MemberAssessment | None, snapshot_choice: SnapshotChoice) -> bool:
-    """Return whether the survivor's data is at least as recent as the restore point in the store.
+    """Return whether the surviving member's data is at least as recent as the restore point in the store.
 
-    Talos does not report member revisions. In that case, the survivor is assumed to be newer unless it is down and its
-    last write predates the restore point. The recovery reads the actual revision before it wipes any node.
+    If the member's revision is unknown, as on Talos, its data is assumed to be newer. The exception is a member that is
+    down and whose last write predates the restore point. The recovery checks the actual revision before it wipes any
+    node.
     """
     if survivor is None or snapshot_choice.revision is None or snapshot_choice.at is None:
         return survivor is not None
@@ -523,19 +527,26 @@ def _compare_with_store(
     if has_lost_data or not shares_history(assessment, survivor, snapshot):
         return (
             (
-                f"the data on {survivor.name} has diverged from {choice.description}, so their revisions cannot be compared"
+                f"the data on {survivor.name} has diverged from {choice.description}, so their revisions cannot be "
+                "compared"
             ),
         )
     if may_have_been_bootstrapped_since(assessment, snapshot):
         return (
-            f"{survivor.name} is at revision {survivor.revision}, and {choice.description} is at revision {stored_revision}",
+            (
+                f"{survivor.name} is at revision {survivor.revision}, and {choice.description} is at revision "
+                f"{stored_revision}"
+            ),
         )
     if survivor.revision == stored_revision:
         return (f"{survivor.name} and {choice.description} are at the same revision",)
     if survivor.revision > stored_revision:
         return (f"{survivor.name} is {format_count(ahead, 'revision')} ahead of {choice.description}",)
     return (
-        f"{choice.description} is {format_count(ahead, 'revision')} ahead of {survivor.name}, the most up-to-date surviving member",
+        (
+            f"{choice.description} is {format_count(ahead, 'revision')} ahead of {survivor.name}, the most up-to-date "
+            "surviving member"
+        ),
     )
 
 

@@ -72,7 +72,10 @@ class PlanFacts(RecoveryRecord):
     snapshot_id: str = ""
 
     def describe_changes(self, current: PlanFacts) -> tuple[str, ...]:
-        """Return a message for each difference from the current facts. The plan is still valid if there are none."""
+        """Return a message for each difference between these facts and `current`.
+
+        An empty result means that the plan is still valid.
+        """
         differences = []
         if current.cluster_id != self.cluster_id:
             differences.append(
@@ -225,11 +228,11 @@ class PlanOrigin:
 def extract_plan_facts(assessment: Assessment, *, snapshot_id: str = "") -> PlanFacts:
     """Return the facts from an assessment that must remain true for a plan to be valid.
 
-    `snapshot_id` is the plan's snapshot, provided that it still exists and is verified. A newer snapshot does not
-    invalidate the plan.
+    Pass the ID of the plan's snapshot as `snapshot_id` only if that snapshot still exists and is verified. A newer
+    snapshot does not invalidate the plan.
 
-    All responding voters get the same verdict, because a member can briefly lose its leader during an election. The
-    quorum status already captures any relevant change.
+    Responding voters are recorded with the same verdict whether or not they have a leader, so that a brief election
+    does not invalidate the plan. A loss of quorum is still detected, because the quorum status is recorded separately.
     """
     return PlanFacts(
         cluster_id=None if assessment.cluster_id is None else format_etcd_id(assessment.cluster_id),

@@ -1,11 +1,11 @@
 """List the recovery methods, recommend at most one, and build the plan for the chosen method.
 
 - The planner recommends the least destructive method that safely restores quorum.
-- It recommends nothing if the members' data conflicts, the quorum status is unknown, or the store or a member has data
-  that the cluster is missing. The same applies if there are two data histories, unless one is only a cluster that was
-  bootstrapped again empty.
-- A surviving member is preferred over a snapshot, unless the snapshot is newer. A new cluster is not recommended while
-  a member has unreadable data, which may be the newest.
+- It makes no recommendation if the members have conflicting data, if the quorum status is unknown, or if the store or a
+  member has data that the cluster is missing. It also makes no recommendation if there are two data histories, unless
+  one of them comes from a cluster that was bootstrapped again on empty disks.
+- A surviving member is preferred over a snapshot, unless the snapshot is newer. Creating a new cluster is not
+  recommended while a member's data is unreadable, because that data may be the newest.
 - Reattaching the volumes of deleted PVCs takes precedence over all other methods (`domain/recovery/volumes.py`).
 - Platforms differ only in how the steps operate on the nodes.
 """
@@ -60,9 +60,10 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
-    """Return a candidate for every recovery method, with the recommended one first and then the least destructive.
+    """Return a candidate for every recovery method.
 
-    Raises SnapshotNotFound or SnapshotAmbiguous if the selector does not match exactly one snapshot.
+    The recommended candidate comes first, followed by the others from least to most destructive. Raises
+    SnapshotNotFound or SnapshotAmbiguous if the user's snapshot selector does not match exactly one snapshot.
     """
     assessment = situation.assessment
     options = situation.options
@@ -138,10 +139,11 @@ def _recommend(
 
 
 def _is_start_blocked_by_certificate(assessment: Assessment, start: Candidate | None, repair: Candidate | None) -> bool:
-    """Return whether all members to start are already running and some member has an expired certificate.
+    """Return whether starting the members is unlikely to help because of expired certificates.
 
-    Certificates are usually issued together, so the other members probably have the same problem even if their logs do
-    not show it.
+    This is the case if one member has an expired certificate and all members that would be started are already running
+    but unresponsive. Certificates are usually issued together, so those members probably have expired certificates too,
+    even if their logs do not show it.
     """
     if start is None or repair is None or repair.target != Cause.CERTIFICATE_EXPIRED.value:
         return False
@@ -151,8 +153,9 @@ def _is_start_blocked_by_certificate(assessment: Assessment, start: Candidate | 
 def _recommend_with_quorum(assessment: Assessment, ready: Sequence[Candidate]) -> Candidate | None:
     """Return the candidate to recommend for a cluster that has quorum.
 
-    Members whose files were deleted come first, because their data is about to be lost. Alarms come next, because they
-    block writes. They are followed by stopped members, other repairs and replacements.
+    Replacing members whose files were deleted has the highest priority, because their data is about to be lost.
+    Clearing alarms is next, because alarms block writes. The remaining priorities are starting stopped members, making
+    other repairs and replacing other members.
     """
     alarms = [c for c in ready if c.way is RecoveryMethod.REPAIR and c.target in ALARM_CAUSES]
     # If it is unclear which cluster is the right one, a new member could join the wrong cluster.
@@ -172,7 +175,10 @@ def _recommend_with_quorum(assessment: Assessment, ready: Sequence[Candidate]) -
 
 
 def _must_be_replaced(assessment: Assessment, candidate: Candidate) -> bool:
-    """Return whether to recommend a replacement. A running learner that can still catch up does not need one."""
+    """Return whether the member that the candidate targets needs to be replaced.
+
+    A running learner that can still catch up does not need to be replaced.
+    """
     member = replaced_members(assessment, candidate.target)[0]
     return member.verdict is not MemberVerdict.LEARNER or member.cause in (Cause.FILES_GONE, Cause.LEARNER_STUCK)
 
@@ -205,7 +211,10 @@ def build_no_method_error(
     if is_requested:
         problem = combine_problems(map(_explain_not_ready, candidates))
     elif not any(c.command for c in candidates):
-        problem = f"no recovery method can be used with the available information: {_explain_no_recommendation(assessment, candidates)}"
+        problem = (
+            "no recovery method can be used with the available information: "
+            f"{_explain_no_recommendation(assessment, candidates)}"
+        )
     else:
         problem = f"cannot choose a recovery method automatically: {_explain_no_recommendation(assessment, candidates)}"
 

@@ -1,7 +1,7 @@
 """Descriptions of problems, such as the reason why a recovery method is not possible.
 
-A description is a hint (`etcd_dr.hints`). Its first line states the problem in the style of an error message, so it can
-be used in one. Any further lines explain the problem or give advice.
+Descriptions use the hint format of `etcd_dr.hints`. The first line states the problem and is worded so that it can be
+included in an error message. Any further lines explain the problem or give advice.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ def problem_advice(description: str) -> str:
 
 
 def combine_problems(descriptions: Iterable[str]) -> str:
-    """Return one description with all summaries in its first line. Empty and repeated parts are omitted."""
+    """Merge several problem descriptions into one, with all of their summaries on the first line.
+
+    Empty descriptions and duplicate text are omitted.
+    """
     problems = [description for description in descriptions if description]
     summaries = dict.fromkeys(map(problem_summary, problems))
     return hint("; ".join(summaries), *dict.fromkeys(map(problem_advice, problems)))

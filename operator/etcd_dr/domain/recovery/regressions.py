@@ -2,23 +2,25 @@
 
 Revision regressions:
 
-- Wiped members that start with their usual flags bootstrap an empty cluster with the old IDs. Neither quorum nor a
-  majority with data therefore rules out data loss. Only a comparison with previously observed revisions does.
-- A snapshot contains only committed writes. If a majority has a lower revision than a snapshot with the same cluster
-  ID, those members did not take part in the writes.
+- Wiped members that start with their usual flags bootstrap an empty cluster with the old IDs. A cluster can therefore
+  have lost data even if it has quorum or most of its members have a database. The loss can be detected only by
+  comparing the current revision with previously observed revisions.
+- A snapshot contains only committed writes. If a majority of the members have a lower revision than a snapshot with the
+  same cluster ID, those members did not take part in the writes.
 - A member whose database has never been written to has certainly lost its data (`domain/recovery/member_verdicts.py`).
-  Any other data may have been restored intentionally, so the user decides.
+  Any other database may have been restored intentionally, so the user decides whether to keep it.
 
-Hidden data, which is in a renamed directory or only in the WAL:
+Hidden data, which is data in a renamed directory or only in the WAL:
 
-- A manually moved directory may be the member's latest data or an old copy. With an old copy, the member would vote
-  without writes that it has acknowledged. etcd-dr explains both possibilities and changes nothing.
-- Data that a recovery moved aside matters only if the cluster has not run since. Otherwise, newer data exists.
+- A manually moved directory may contain the member's latest data or an old copy. If the member started from an old
+  copy, it would vote while missing writes that it had acknowledged. etcd-dr explains both possibilities and changes
+  nothing.
+- Data that a recovery moved aside is ignored if the cluster has run since then, because newer data exists.
 - etcd rebuilds a missing database from the WAL at startup, but only before its first Raft snapshot (`--snapshot-count`
   entries). After that, it exits with "failed to recover v3 backend from snapshot" and changes nothing
-  (server/etcdserver/storage/backend.go, RecoverSnapshotBackend). Starting etcd is therefore a safe test.
-- Hidden data is ignored if the cluster has quorum or can regain it, because the other members have all data. The
-  exception is a cluster that has never been written to, since etcd bootstraps again on an empty directory.
+  (server/etcdserver/storage/backend.go, RecoverSnapshotBackend). It is therefore safe to try starting etcd.
+- Hidden data is ignored if the cluster has quorum or can regain it, because the other members have all the data. The
+  exception is a cluster that has never been written to, which etcd may have bootstrapped again in an empty directory.
 """
 
 from __future__ import annotations
@@ -137,7 +139,8 @@ def _regression_from_store(
         )
     return RevisionRegression(
         f"the cluster (revision {newest_member.revision}) is missing the data in {stored} (revision {revision})",
-        loss_description=f"the cluster is already missing the data in {stored} (revision {revision}), and this method does not "
+        loss_description=f"the cluster is already missing the data in {stored} (revision {revision}), and this method "
+        "does not "
         "restore it",
         new_revisions=_written_since_start(newest_member),
         advice=hint("The cluster was bootstrapped again with empty data, or restored outside etcd-dr.", advice),
@@ -170,7 +173,10 @@ def _written_since_start(member: MemberAssessment) -> int:
 
 
 def find_history_conflict(evidence: AssessmentInput, assessment: Assessment) -> str:
-    """Return the reason why revisions cannot identify the newest source for a new cluster, or an empty string."""
+    """Explain why comparing revisions cannot determine which recovery source has the newest data.
+
+    Returns an empty string if no such conflict is found.
+    """
     cluster_snapshots = snapshots_for_cluster(evidence.snapshots, assessment.known_cluster_ids)
     if assessment.quorum is not QuorumStatus.LOST_FOR_GOOD or not cluster_snapshots:
         return ""
@@ -213,10 +219,10 @@ def find_history_conflict(evidence: AssessmentInput, assessment: Assessment) -> 
 
 
 def _describe_history_conflict(member: MemberAssessment, snapshot: Snapshot, stored_revision: int) -> str:
-    """Describe the conflict if a member and a snapshot cannot share a history, or return an empty string.
+    """Describe why a member's data and a snapshot cannot come from the same sequence of writes.
 
-    Each revision uses one Raft log entry, and a restore starts a new log. Within one history, the revision therefore
-    never decreases and never grows faster than the applied index.
+    Returns an empty string if they can. Each revision requires one Raft log entry. Unless a restore has started a new
+    log, the revision therefore never decreases and never grows faster than the applied index.
     """
     entries = member.applied_index
     database = snapshot.manifest.database
@@ -308,7 +314,10 @@ def _hidden_data_problems(assessment: Assessment) -> Iterator[str]:
 
 
 def _move_back_hint(node: str, data: DataState) -> str:
-    """Return a hint for moving the data back. Any files that etcd has created since then are renamed, not deleted."""
+    """Return instructions for moving a member's data directory back to its original location.
+
+    If etcd has created new files in that location, the suggested command renames them instead of deleting them.
+    """
     moved = data.moved_manually
     member_directory = f"{data.directory}/member"
     if len(moved) > 1:
@@ -345,8 +354,8 @@ def highest_recorded_revision(evidence: AssessmentInput, cluster_ids: Collection
 def is_store_ahead(view: ClusterView, snapshots: Sequence[Snapshot], log: ChangeLog | None, *, now: datetime) -> bool:
     """Return whether the store has a higher revision than the running cluster reported.
 
-    This can also happen if a backup was stored after the cluster was queried. If no data was lost, a second query shows
-    that the cluster has caught up.
+    This does not always indicate data loss, because a backup may have been stored after the cluster was queried. In
+    that case, querying the cluster again shows that it has reached the stored revision.
     """
     cluster_revision = max((status.revision for _, status in view.statuses), default=0)
     if view.cluster_id is None or not cluster_revision or not evaluate_quorum(view).verdict.has_quorum:
@@ -379,9 +388,9 @@ def snapshots_for_cluster(snapshots: Sequence[Snapshot], cluster_ids: Collection
 def highest_restore_point(
     log: ChangeLog | None, *, snapshots: Sequence[Snapshot], bases: Sequence[Snapshot], now: datetime
 ) -> RestorePoint | None:
-    """Return the restore point with the highest revision that can be built on one of `bases`, or None.
+    """Return the highest-revision restore point that is based on a snapshot in `bases`, or None.
 
-    `snapshots` must contain all known snapshots. Parts of the change log that contradict a snapshot are ignored.
+    `snapshots` must contain all known snapshots. Parts of the change log that contradict any of them are ignored.
     """
     if log is None:
         return None

@@ -1,16 +1,18 @@
 """Candidates and plan steps for replacing members while the cluster has quorum.
 
-- A plan replaces one member, and then the cluster is assessed again. The exception is running members whose files were
-  deleted. They share one plan, because they can crash at any time.
+- A plan replaces one member, and then the cluster is assessed again. However, running members whose files were deleted
+  are all replaced in the same plan, because they can crash at any time.
 - A member is not replaced if too few healthy voters would remain, if it is a leader with incorrect data, or if it is
   unclear which members have the correct data. A stopped member with intact data is started instead.
 - The user must select a member explicitly if it has data that the others lack, or if a snapshot is ahead of the running
   cluster.
-- Removing a member cannot be undone, so all conditions for joining are checked first. etcd rejects new members while a
-  voter is disconnected (server/etcdserver/server.go, mayAddMember), so lost voters are removed too and rejoin later.
-  etcd also rejects a second learner, so the user must first promote or remove an existing learner.
+- Removing a member cannot be undone, so the planner first checks that the replacement will be able to join. etcd
+  rejects new members while a voter is disconnected (server/etcdserver/server.go, mayAddMember), so lost voters are
+  removed too and rejoin later. etcd also rejects a second learner, so the user must first promote or remove an existing
+  learner.
 - Clients on the other nodes keep running. The kube-apiserver on the affected node is stopped, because it uses only the
-  local etcd. Otherwise, it would accept connections and hang, and the kubelet would wait for it before starting etcd.
+  local etcd member. If it kept running, it would accept connections and hang, and the kubelet would wait for it before
+  starting etcd.
 """
 
 from __future__ import annotations
@@ -50,7 +52,10 @@ SNAPSHOT_AFTER_REPLACEMENT_REASON = "to check that backups still work after the 
 
 
 def replacement_candidates(assessment: Assessment, rates: RestoreRates, options: PlanOptions) -> Iterator[Candidate]:
-    """Yield a candidate for each replaceable member, or else a single candidate with an obstacle."""
+    """Yield a recovery candidate for each member that can be replaced.
+
+    If there is no such member, yield a single candidate that explains why.
+    """
     if assessment.has_quorum and assessment.access_problem:  # A member that cannot be checked may be healthy.
         summary = "replace failed members one at a time"
         yield Candidate(way=RecoveryMethod.REPLACE, summary=summary, obstacle=assessment.access_problem, loss=NO_LOSS)
@@ -84,7 +89,10 @@ def replaced_members(assessment: Assessment, target: str) -> tuple[MemberAssessm
 
 
 def lost_voters_to_remove(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
-    """Return the other lost voters, which must be removed before any member can join."""
+    """Return the permanently lost voters other than `members`.
+
+    They must be removed from the cluster before any new member can join.
+    """
     return [
         m
         for m in assessment.voters
@@ -154,7 +162,10 @@ def is_stray_member(assessment: Assessment, member: MemberAssessment) -> bool:
 def _describe_effect(member: MemberAssessment, database_bytes: int) -> str:
     has_no_data = member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED)
     is_empty = has_no_data or (member.data is not None and member.data.is_empty)
-    return f"{'' if is_empty else 'move the old data aside, then '}replicate {format_size_estimate(database_bytes)} from the leader"
+    return (
+        f"{'' if is_empty else 'move the old data aside, then '}replicate {format_size_estimate(database_bytes)} from "
+        "the leader"
+    )
 
 
 def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
@@ -231,9 +242,10 @@ def _check_no_other_learner(assessment: Assessment, members: Sequence[MemberAsse
 
 
 def _check_voters_connected(assessment: Assessment, members: Sequence[MemberAssessment]) -> Preconditions:
-    """Return the obstacle or the required flags if other voters are disconnected.
+    """Check that the other voters are connected, and return any unmet preconditions.
 
-    etcd rejects any new member with `unhealthy cluster` while a voter is disconnected.
+    While a voter is disconnected, etcd rejects new members with the error `unhealthy cluster`. A voter that is down
+    must be recovered first. If a voter's state is unknown, the user can declare it lost with `--lost`.
     """
     lost_voters = lost_voters_to_remove(assessment, members)
     disconnected = [
@@ -244,7 +256,8 @@ def _check_voters_connected(assessment: Assessment, members: Sequence[MemberAsse
     if down:
         return Preconditions(
             hint(
-                f"etcd does not allow adding a member while {', '.join(down)} {singular_or_plural(len(down), 'is', 'are')} "
+                f"etcd does not allow adding a member while {', '.join(down)} "
+                f"{singular_or_plural(len(down), 'is', 'are')} "
                 "disconnected",
                 f"Recover {', '.join(down)} first.",
             )
@@ -254,7 +267,8 @@ def _check_voters_connected(assessment: Assessment, members: Sequence[MemberAsse
         flag_reasons=tuple(
             hint(
                 f"etcd does not allow adding a member while voting member {m.name} is unreachable",
-                f"Start {m.name} (member ID {format_etcd_id(m.id or 0)}) if possible. If it is permanently lost, specify "
+                f"Start {m.name} (member ID {format_etcd_id(m.id or 0)}) if possible. If it is permanently lost, "
+                "specify "
                 f"--lost {m.name} to remove it from the cluster during the recovery.",
             )
             for m in uninspected
@@ -276,7 +290,8 @@ def _cluster_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     if remaining and len(healthy) >= needed:
         return ""
     return (
-        f"removing {member.name} would break quorum: only {len(healthy)} of {format_count(len(remaining), 'voting member')} "
+        f"removing {member.name} would break quorum: only {len(healthy)} of "
+        f"{format_count(len(remaining), 'voting member')} "
         f"would be healthy, but quorum requires {needed}"
     )
 
@@ -320,9 +335,10 @@ def _new_machine_hint(assessment: Assessment, member: MemberAssessment) -> str:
 
 
 def _version_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
-    """Return an obstacle if the node's etcd is older than the cluster, or an empty string otherwise.
+    """Return an error message if the node's etcd version is too old for the cluster, or an empty string.
 
-    etcd cannot join a cluster with a higher minor version (server/etcdserver/cluster_util.go, isCompatibleWithCluster).
+    A member cannot join a cluster that has a higher minor version (server/etcdserver/cluster_util.go,
+    isCompatibleWithCluster).
     """
     node_version = EtcdVersion.parse(member.version or "")
     other_versions = [EtcdVersion.parse(m.version or "") for m in assessment.reachable_members if m is not member]
@@ -381,7 +397,11 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCo
 
 
 def snapshot_before_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> None:
-    """Add a snapshot step before the replacement, unless a running member with incorrect data could be its source."""
+    """Add a step that takes a snapshot before the members are replaced.
+
+    The step is skipped if one of those members is running with incorrect data, because the snapshot might be taken from
+    that member.
+    """
     if all(member.verdict.is_reachable or not member.is_connected for member in members):
         plan.take_snapshot(why="fault tolerance is reduced during the replacement, so the cluster is backed up first")
 

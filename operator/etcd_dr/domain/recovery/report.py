@@ -1,10 +1,10 @@
 """Build the report of a recovery and format it as Markdown.
 
 - The report depends only on the plan and the journal, so it can be regenerated on any machine.
-- The report has two durations, both measured from the user's confirmation: until etcd was verified, and until
-  Kubernetes ran a pod. They include the time spent waiting for the user and the time between runs.
-- A plan may restore quorum without recovering every member. The report lists the remaining members. It computes the
-  fault tolerance from the final member list, not from the plan.
+- The report shows how long it took until etcd was verified and until Kubernetes ran a pod. Both durations start when
+  the user confirmed the plan. They include any time during which the recovery was interrupted or waiting for the user.
+- A plan may restore quorum without recovering every member, so the report lists the members that still need recovery.
+  The fault tolerance is computed from the final member list, not from the plan.
 """
 
 from __future__ import annotations
@@ -49,7 +49,10 @@ _EVENT_LABELS = {"begun": "started", "intent": "step started", "undo-intent": "u
 
 
 class PhaseTime(RecoveryRecord):
-    """The duration of one phase, from the start of its first step to the end of its last step, across all runs."""
+    """The duration of one phase, from the start of its first step to the end of its last step.
+
+    If the recovery was resumed, the duration spans all runs.
+    """
 
     phase: int
     title: str

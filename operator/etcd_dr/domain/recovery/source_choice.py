@@ -86,10 +86,10 @@ class LogReadResult:
 
 
 def end_of_log(log: ChangeLog, snapshots: Sequence[Snapshot]) -> RestorePoint | None:
-    """Return the last restore point in the change log, or None if the log does not extend any of the snapshots.
+    """Return the last restore point in the change log, or None if the log extends none of the snapshots.
 
-    A point is returned even if nothing was written after the newest snapshot, because it shows how long that snapshot
-    stayed current.
+    A restore point is returned even if nothing was written after the newest snapshot. Its timestamp then shows the last
+    time at which the snapshot was known to match the cluster's data.
     """
     if not snapshots:
         return None
@@ -105,7 +105,10 @@ def end_of_log(log: ChangeLog, snapshots: Sequence[Snapshot]) -> RestorePoint | 
 def format_restore_point_flags(
     selector: Selector | None, snapshot_id: str, restore_point: LogRestorePoint | None
 ) -> str:
-    """Return the command-line flags that select this restore point, even after newer backups are saved."""
+    """Return the command-line flags that select this restore point.
+
+    The flags continue to select the same restore point after newer backups are saved.
+    """
     match selector:
         case AtTime(at):
             return f"--at {format_rfc3339(at)}"
@@ -130,9 +133,10 @@ def spans_after(log: ChangeLog, restore_point: RestorePoint, *, revision: int) -
 
 
 def find_external_restore_time(log: ChangeLog, restore_point: RestorePoint) -> datetime | None:
-    """Return the first time after a restore point at which the log's revisions went backward, or None.
+    """Return the first time after a restore point at which the revision in the change log decreased, or None.
 
-    This indicates that a snapshot was restored outside etcd-dr, so a higher revision no longer implies a later change.
+    A decrease indicates that a snapshot was restored without using etcd-dr. From then on, a higher revision no longer
+    implies a later change.
     """
     highest: LogSpan | None = None
     for span in log.spans:
@@ -182,10 +186,11 @@ class SnapshotChoice:
 def select_log_restore_point(
     assessment: Assessment, catalog: Catalog, log: ChangeLog, options: PlanOptions
 ) -> RestorePointSelection | None:
-    """Return the requested restore point in the change log, or None if the log does not apply.
+    """Select the restore point in the change log, or return None if the restore should not use the log.
 
-    A cluster that is still running with all its data defaults to the newest snapshot, because the end of the log is its
-    current state. Raises the same errors as `select_restore_point`.
+    The default is the end of the log. However, if the cluster is still running with all its data, the default is the
+    newest snapshot, because restoring to the end of the log would only reproduce the current state. Raises the same
+    errors as `select_restore_point`.
     """
     if options.selector is not None:
         return select_restore_point(catalog, log, options.selector, now=assessment.assessed_at)
@@ -239,7 +244,8 @@ def _with_log(choice: SnapshotChoice, log_result: LogReadResult | None) -> Snaps
     if log_result.restore_point.changes:
         reasons.append(
             f"the change log adds {format_count(log_result.restore_point.changes, 'change')} to the snapshot, up to "
-            f"{format_timestamp(log_result.restore_point.at)}. To restore only the snapshot, specify --snapshot {log_result.snapshot.id}"
+            f"{format_timestamp(log_result.restore_point.at)}. To restore only the snapshot, specify --snapshot "
+            f"{log_result.snapshot.id}"
         )
     return replace(choice, snapshot=log_result.snapshot, log_result=log_result, reasons=(*reasons, *choice.reasons))
 
@@ -461,7 +467,8 @@ def _is_usable_source(member: MemberAssessment) -> bool:
 def _survivor_sort_key(member: MemberAssessment, *, has_applied_index: bool) -> tuple[int, int, int, bool, str]:
     """Return a sort key that puts the member with the newest data first.
 
-    In a tie, a responding member wins, because it can stream a snapshot with a checksum.
+    If two members have equally recent data, a responding member is preferred, because it can stream a snapshot that
+    includes a checksum.
     """
     index = (member.applied_index or 0) if has_applied_index else 0
     term = (member.raft_term or 0) if has_applied_index else 0
@@ -475,9 +482,10 @@ def _format_raft_position(member: MemberAssessment) -> str:
 
 
 def snapshot_source(snapshot: Snapshot, restore_point: LogRestorePoint | None = None) -> SourceChoice:
-    """Describe a snapshot as the data source of a plan.
+    """Return a `SourceChoice` that describes a snapshot as the data source of a plan.
 
-    If a restore point is given, the hash is omitted, because it is known only after the changes are replayed.
+    If a restore point is given, the result contains no database hash, because the hash is unknown until the changes
+    have been replayed.
     """
     manifest = snapshot.manifest
     database = snapshot.manifest.database
@@ -498,10 +506,11 @@ def snapshot_source(snapshot: Snapshot, restore_point: LogRestorePoint | None = 
 
 
 def survivor_source(survivor: MemberAssessment) -> SourceChoice:
-    """Describe a surviving member as the data source of a plan.
+    """Return a `SourceChoice` that describes a surviving member as the data source of a plan.
 
-    The alarms stored in its data are not known yet, so all types are assumed. A snapshot streamed from a running member
-    has a checksum trailer, but a stopped member's database file does not.
+    The alarms stored in the member's data are not known yet, so every alarm type is assumed to be active. A checksum
+    trailer is expected only if the member is running, because a streamed snapshot has one but a copied database file
+    does not.
     """
     return SourceChoice(
         kind="survivor",

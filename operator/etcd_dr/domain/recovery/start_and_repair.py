@@ -200,10 +200,11 @@ def _has_reached_quota(assessment: Assessment, started: Sequence[MemberAssessmen
 
 
 def _members_needing_manual_fix(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the members with a fault that only the user can fix, including members that are still running.
+    """Return the members that have a fault that only the user can fix.
 
-    A member with an expired certificate keeps working until it must reconnect. `--force-new-cluster` harms the other
-    members, so it counts even on a member that has lost its data.
+    The result can include running members. For example, a member with an expired certificate keeps working until it has
+    to reconnect. A member that has lost its data is included only if it is configured with `--force-new-cluster`,
+    because that flag harms the other members.
     """
     return [
         m
@@ -244,7 +245,10 @@ def _check_start_preconditions(
     confirm_intact = Preconditions(
         required_flags=tuple(f"--intact {m.name}" for m in uninspected),
         flag_reasons=(
-            f"cannot inspect {_join_names(uninspected)}. If the member data is intact, you can start etcd without data loss",
+            (
+                f"cannot inspect {_join_names(uninspected)}. If the member data is intact, you can start etcd without "
+                "data loss"
+            ),
         ),
     )
 
@@ -329,9 +333,10 @@ def alarm_repairs(assessment: Assessment, rates: RestoreRates) -> Iterator[Candi
 
 
 def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
-    """Return a warning if a liveness probe could interrupt a defragmentation.
+    """Return a warning if a failing liveness probe could restart a member during defragmentation.
 
-    This is not an obstacle, because the compaction may leave far less data to rewrite, and writes are blocked anyway.
+    This risk does not block the recovery, because compaction may greatly shorten the defragmentation and the cluster is
+    already rejecting writes.
     """
     for member in members:
         allowed_seconds = member.launch.liveness_seconds if member.launch is not None else None
@@ -376,7 +381,8 @@ def _manual_repairs(assessment: Assessment) -> Iterator[Candidate]:
     obstacle = assessment.access_problem
     if not obstacle and not assessment.has_quorum and available < needed:
         obstacle = (
-            f"{available} of {format_count(len(voters), 'voting member')} would be running after the repair, but quorum "
+            f"{available} of {format_count(len(voters), 'voting member')} would be running after the repair, but "
+            "quorum "
             f"requires {needed}"
         )
     for cause in dict.fromkeys(m.cause for m in needs_repair):
@@ -470,7 +476,7 @@ def free_space_after_start(
 ) -> None:
     """Add steps that clear the NOSPACE alarm if the cluster or a newly started member has reached its quota.
 
-    `is_space_freed` means that earlier steps already free space on the members that were running.
+    Set `is_space_freed` if the plan already has steps that free space on the previously running members.
     """
     assessment = plan.assessment
     if not _has_reached_quota(assessment, started):
@@ -506,7 +512,10 @@ def await_members(
     added: Sequence[MemberAssessment] = (),
     deadline_seconds: float,
 ) -> None:
-    """Add a step that waits for the members. The IDs of `added` members are new, so they are not checked."""
+    """Add a step that waits until the members are ready.
+
+    The step does not check the IDs of the members in `added`, because they get new IDs when they join.
+    """
     cluster_id = plan.assessment.cluster_id
     plan.add(
         steps.AwaitCluster,

@@ -137,8 +137,8 @@ class MonitoredRecoveryState(StrEnum):
 class MonitoredRecovery:
     """A summary of a recovery for monitoring.
 
-    `changed_at` is the time of the last journal entry, or else of acquiring the lock. An aborting recovery cannot be
-    resumed.
+    `changed_at` is the time of the last journal entry. If there are no entries, it is the time when the recovery lock
+    was acquired. If `is_aborting` is true, the recovery is being aborted and cannot be resumed.
     """
 
     recovery_id: str
@@ -200,9 +200,10 @@ class MonitoredRecovery:
 
     @classmethod
     def of(cls, entries: Sequence[JournalEntry], *, lock: RecoveryLock | None) -> MonitoredRecovery:
-        """Summarize a recovery from its journal entries, which must be in order and not empty.
+        """Summarize a recovery from its journal entries.
 
-        `lock` is None if this recovery does not hold the lock.
+        `entries` must be sorted and must not be empty. `lock` is the cluster's recovery lock, or None if this recovery
+        does not hold it.
         """
         progress = JournalProgress.of(entries)
         last = entries[-1]

@@ -21,9 +21,10 @@ CurrentOrNewMember = MemberAssessment | NewMember
 
 
 class StepList(list[steps.Step]):
-    """Builds a plan's list of steps, assigning IDs and phases and selecting each step's variant for the platform.
+    """Builds the list of steps for a recovery plan.
 
-    A `through` parameter lists the running members that can receive the request.
+    Each added step is assigned an ID and a phase, and is adapted to the cluster's platform. In methods that have a
+    `through` parameter, it lists the running members to which the step can send its request.
     """
 
     def __init__(self, assessment: Assessment, *, takes_snapshots: bool = True) -> None:
@@ -37,7 +38,10 @@ class StepList(list[steps.Step]):
             self._phase += 1
 
     def add(self, step: type[steps.Step], *, in_parallel: bool = False, **fields: Any) -> None:
-        """Append a step, dropping any fields for another platform. `in_parallel` forces it into the current phase."""
+        """Append a step to the plan, ignoring any fields that do not apply to the cluster's platform.
+
+        If `in_parallel` is true, the step is always added to the current phase instead of starting a new phase.
+        """
         if not (step.shares_phase or in_parallel):
             self.start_phase()
 
@@ -129,10 +133,10 @@ class StepList(list[steps.Step]):
             self.add_on_nodes(steps.AwaitApiServer, nodes, deadline_seconds=_API_SERVER_TIMEOUT_SECONDS)
 
     def restart_kubelets(self, nodes: Sequence[str], *, why: str = _KUBELET_RECONNECT_REASON) -> None:
-        """Add a phase that restarts the kubelets.
+        """Add a phase that restarts the kubelets on the given nodes.
 
-        Before the API servers start, a restart resets the container crash backoff. After they start, a restart resets
-        the kubelet's reconnection backoff.
+        Restarting a kubelet before the API servers start resets its backoff for crashed containers. Restarting it after
+        they start resets its backoff for reconnecting to the API server.
         """
         if nodes:
             self.add_on_nodes(steps.RestartKubelet, nodes, why=why)

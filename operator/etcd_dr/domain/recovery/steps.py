@@ -40,7 +40,7 @@ class PlanStep(BaseModel):
     """Whether the step runs in parallel with the other steps of the current phase instead of starting a new phase."""
     id_suffix_field: ClassVar[str] = "node"
     etcd_only_fields: ClassVar[tuple[str, ...]] = ()
-    """The fields that only the etcd variant uses, if the step has variants for the etcd API and the Talos API."""
+    """The fields that apply only if the step uses the etcd API rather than the Talos API."""
     talos_only_fields: ClassVar[tuple[str, ...]] = ()
     talos_texts: ClassVar[Mapping[str, str]] = {}
     if TYPE_CHECKING:
@@ -96,8 +96,8 @@ class Preflight(PlanStep):
 class FetchSnapshot(PlanStep):
     """Download and decrypt the snapshot, then verify its digests, trailer, structure and HashKV.
 
-    If `moment` is set, the change log is replayed up to that restore point. In that case, the hash is known only after
-    the replay.
+    If `moment` is set, the step also replays the change log up to that restore point. In that case, the hash of the
+    resulting database is not known in advance.
     """
 
     kind: Literal["fetch-snapshot"] = "fetch-snapshot"
@@ -565,7 +565,10 @@ class DisarmAlarms(MemberStep):
 
 
 class VerifyCluster(MemberStep):
-    """Check that the members agree with each other and match the plan, as far as their API allows."""
+    """Check that the members are consistent with each other and with the plan.
+
+    The checks are limited to the information that the platform's API provides.
+    """
 
     etcd_only_fields = ("endpoints",)
     talos_only_fields = ("nodes",)
@@ -658,10 +661,10 @@ class TalosAwaitReady(PlanStep):
 
 
 class TalosBootstrap(PlanStep):
-    """Upload the prepared snapshot to one node, bootstrap that node immediately, and wait until etcd is healthy.
+    """Upload the prepared snapshot to one node, bootstrap the node immediately, and wait until etcd is healthy.
 
-    The data directories on the nodes in `others` must be empty, because old data may have the same IDs as the new
-    cluster.
+    The data directories on the nodes in `others` must be empty. Old data could be mistaken for the new cluster's data,
+    because both can have the same IDs.
     """
 
     kind: Literal["talos-bootstrap"] = "talos-bootstrap"
@@ -689,9 +692,9 @@ class TalosReboot(NodeStep):
 class RestartKubelet(NodeStep):
     """Restart a kubelet to clear its cached state.
 
-    The restart also resets two delays: the backoff for containers that kept crashing without etcd, and the 30 s
-    interval between attempts to reconnect to the API server. kube-apiserver has no stale cache, because the recovery
-    has already restarted it.
+    The restart also resets two delays: the backoff for containers that kept crashing while etcd was down, and the 30 s
+    interval between attempts to reconnect to the API server. kube-apiserver does not need a similar step, because the
+    recovery has already restarted it.
     """
 
     kind: Literal["restart-kubelet"] = "restart-kubelet"
@@ -721,8 +724,8 @@ class RemoveAddresses(PlanStep):
 class StartFirstApiServer(PlanStep):
     """Start the control plane on one node before the others, and run a test pod.
 
-    The recovery continues after the deadline regardless of the result, because later steps repeat these actions and
-    checks.
+    If this step does not succeed by its deadline, the recovery continues anyway, because later steps repeat the same
+    actions and checks.
     """
 
     kind: Literal["start-ahead"] = "start-ahead"

@@ -86,7 +86,10 @@ SAVE_AND_REPLACE_CONTAINERS = hint(
     "Finally, create a new plan. The recreated nodes have no etcd data, so that plan does not need to wipe them.",
 )
 CLUSTER_TOKEN = ""
-"""Talos restores without a token (internal/app/machined/pkg/system/services/etcd.go)."""
+"""The initial cluster token, which is empty because Talos does not set one when it restores a snapshot.
+
+See internal/app/machined/pkg/system/services/etcd.go in the Talos source.
+"""
 
 
 def existing_cluster_candidates(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
@@ -158,9 +161,10 @@ def _repair_candidates(assessment: Assessment) -> Iterator[Candidate]:
 
 
 def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
-    """Yield a candidate for each replaceable member, including every learner.
+    """Yield a recovery candidate for each member that can be replaced.
 
-    Talos stops trying to promote a learner after ten minutes, and its API has no call to promote a learner later.
+    Learners are always included, because Talos stops trying to promote a learner after ten minutes and has no API call
+    to promote it later.
     """
     members = tuple(
         replace(m, cause=Cause.LEARNER_STUCK) if m.verdict is MemberVerdict.LEARNER and not m.cause else m
@@ -182,9 +186,10 @@ def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Ite
 
 
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
-    """Choose the member to rebuild from, preferring members that respond.
+    """Choose the member whose data is used to rebuild the cluster.
 
-    On Talos, a stopped member's database can be inspected only after it has been copied from the node.
+    Responding members are preferred, because on Talos a stopped member's database cannot be inspected until it has been
+    copied from the node.
     """
     survivors = [
         m
@@ -223,7 +228,10 @@ def local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) ->
 def choose_bootstrap_member(
     assessment: Assessment, planned: NewMembers, source_bytes: int
 ) -> tuple[NewMember | None, str]:
-    """Return the member to bootstrap, or None and the reason why no member qualifies."""
+    """Choose the member on which to bootstrap the new cluster.
+
+    Returns the member and an empty string. If no member is suitable, returns None and the reason.
+    """
     problems = []
     for member in _sort_for_bootstrap(planned.members):
         problem = _bootstrap_obstacle(member_on_node(assessment, member.node), source_bytes=source_bytes)
@@ -236,10 +244,11 @@ def choose_bootstrap_member(
 def _sort_for_bootstrap(members: Sequence[NewMember]) -> list[NewMember]:
     """Sort the members by address, then move the member with the lowest address to the end.
 
-    Up to Talos 1.13, a joining node requests its promotion from each address in ascending order. It waits 45 s after
-    each address without etcd, such as a load balancer or a node that has not joined yet (siderolabs/talos#14097). The
-    first request always comes too early. Joining is therefore fastest if the first joining node contacts itself and
-    then the bootstrapped node.
+    This order makes nodes join faster. In Talos 1.13 and earlier, a joining node asks to be promoted by contacting each
+    address in ascending order. It waits 45 s after each address where etcd is not running, such as a load balancer or a
+    node that has not joined yet (siderolabs/talos#14097). Its first request always fails, because the node is not yet
+    ready for promotion. Ideally, the first joining node therefore sends that request to itself and the second request
+    to the bootstrapped node.
     """
 
     def address(member: NewMember) -> tuple[int, int, str]:
@@ -369,7 +378,10 @@ def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> No
 
 
 def _require_configured_members(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
-    """Return the members that have a configured node. The recovery needs one to monitor the cluster."""
+    """Return the members that run on a configured node, or raise NothingPossible if there are none.
+
+    The recovery needs at least one such member to monitor the cluster.
+    """
     configured = [member for member in members if member.node]
     if configured:
         return configured
@@ -474,7 +486,8 @@ def _bootstrap_obstacle(member: MemberAssessment, *, source_bytes: int) -> str:
     when = " after the wipe" if member.has_data else ""
     return "; ".join(
         (
-            f"not enough disk space in {shortage.mounted_on} on {member.node} ({format_size_estimate(shortage.free_bytes)} "
+            f"not enough disk space in {shortage.mounted_on} on {member.node} "
+            f"({format_size_estimate(shortage.free_bytes)} "
             f"free{when}, {format_size_estimate(shortage.needed_bytes)} required)"
         )
         for shortage in find_disk_shortages(talos, source_bytes=source_bytes, is_wiped=member.has_data)

@@ -95,8 +95,9 @@ def _lowest_node_version(assessment: Assessment, planned: NewMembers) -> tuple[E
 def server_version(manifest: Manifest) -> EtcdVersion | None:
     """Return the etcd version of the snapshot's cluster, or None if the manifest does not record it.
 
-    Version 3.0 is ignored. A new cluster reports it until the members have exchanged their versions
-    (server/etcdserver/server.go, monitorVersions), so it can appear in a snapshot taken right after a recovery.
+    A recorded version of 3.0 is ignored, because it is a placeholder that a new cluster reports until its members have
+    exchanged their versions (server/etcdserver/server.go, monitorVersions). The placeholder can appear in a snapshot
+    taken right after a recovery.
     """
     source = manifest.source
     database = manifest.database

@@ -1,15 +1,17 @@
 """Recover the members of a StatefulSet by reattaching the volumes of their deleted PVCs.
 
-- A volume with the reclaim policy Retain becomes `Released` when its PVC is deleted. Reattaching it loses no data, so
-  this method takes precedence. A new cluster is not recommended while a volume can be reattached, and a restore is not
-  recommended if the volumes cannot be listed.
-- A volume cannot be read without a PVC, so it is chosen by its Kubernetes metadata. Its data is checked after it is
-  bound and before etcd starts (`find_volume_problems`).
-- A volume may come from an earlier installation with the same IDs, or the member may have used another volume since. If
-  the metadata is ambiguous, the user must select the volume.
-- An active member keeps its current volume. On an older volume, it would vote without writes that it has acknowledged.
-  The exception is a cluster that was bootstrapped again on empty PVCs, which `--roll-back` discards.
-- A recovery marks the volumes that it supersedes as abandoned. They are reused only if the user selects them.
+- A volume with the reclaim policy Retain becomes `Released` when its PVC is deleted. Reattaching the volume loses no
+  data, so this method is preferred over all others. Creating a new cluster is not recommended while a volume can be
+  reattached, and a restore is not recommended if the volumes cannot be listed.
+- A volume cannot be read without a PVC, so it is chosen based on its Kubernetes metadata. Its data is checked after it
+  is bound and before etcd starts (`find_volume_problems`).
+- A volume may come from an earlier installation with the same IDs, or the member may have used another volume more
+  recently. If the metadata is ambiguous, the user must select the volume.
+- An active member keeps its current volume. If it switched to an older volume, it would vote while missing writes that
+  it had acknowledged. The exception is a cluster that was bootstrapped again on empty PVCs, whose data the user can
+  discard with `--roll-back`.
+- If a recovery makes a volume obsolete, it marks the volume as abandoned. Abandoned volumes are reused only if the user
+  selects them.
 """
 
 from __future__ import annotations
@@ -38,14 +40,22 @@ from etcd_dr.hints import ShellCommand, hint
 ABANDONED_ANNOTATION = "etcd-dr.io/given-up"
 """The annotation that marks a volume as abandoned. Its value records who made the decision."""
 RELEASED_AT_ANNOTATION = "etcd-dr.io/released-at"
-"""The annotation that preserves a volume's original release time if an aborted recovery releases it again.
+"""The annotation that records when a volume was originally released.
 
-The value is `unknown` if the choice of volume was ambiguous, so that the next plan still requires confirmation.
+It preserves that time if a recovery reattaches the volume, is aborted, and releases the volume again. If it was unclear
+whether this was the right volume, the value is `unknown`, so that the next plan also asks the user for confirmation.
 """
 _MAX_PVC_RECREATION_DELAY = timedelta(minutes=5)
-"""A StatefulSet recreates a PVC within seconds. After a longer gap, the member may have used a third volume."""
+"""The longest expected delay between the release of a volume and the creation of the member's next PVC.
+
+A StatefulSet recreates a PVC within seconds. If the delay was longer than this limit, the member may have used another
+volume in between.
+"""
 _SETTLING_PERIOD = timedelta(days=1)
-"""A cluster on new PVCs is considered intentional if it is backed up after this period and is not missing data."""
+"""The time after which a cluster's move to new PVCs is assumed to be intentional.
+
+This applies only if the cluster was backed up after this period and is not missing data.
+"""
 _READY_TIMEOUT_SECONDS = 300.0
 _SUMMARY = "reattach the volumes of the deleted PVCs"
 _LIST_VOLUMES_HINT = hint(
@@ -175,10 +185,11 @@ class VolumeReservation:
         return max(filter(None, map(_creation_time, claims)), default=None)
 
     def _find_rebootstrapped_members(self) -> list[MemberAssessment]:
-        """Return the members of a cluster that a majority bootstrapped again on new PVCs.
+        """Return the members that bootstrapped the cluster again after a majority of the voters got new PVCs.
 
-        New PVCs alone are not enough evidence. Members that were replaced one at a time also have new PVCs, but they
-        have new IDs. A restored cluster is recognized by having more revisions than Raft log entries.
+        New PVCs alone do not prove that this happened, so two other cases are ruled out. Members that were replaced one
+        at a time are recognized by their new IDs. A cluster that was restored from a snapshot is recognized by having
+        more revisions than Raft log entries.
         """
         assessment = self._assessment
         pods = {volume.pod for volume in self._usable}
@@ -284,7 +295,8 @@ class VolumeReservation:
         elif later - released_at > _MAX_PVC_RECREATION_DELAY and not volume.was_bound_again:
             event = f"the current PVC of {volume.pod} was created" if claimed_at else "the other volumes were released"
             yield (
-                f"the data on {volume.name} may be outdated. The volume was released at {format_timestamp(released_at)}, "
+                f"the data on {volume.name} may be outdated. The volume was released at "
+                f"{format_timestamp(released_at)}, "
                 f"long before {event}. The member may have used another volume after that release"
             )
 
@@ -427,7 +439,8 @@ class VolumeReservation:
         so_far = f" ({format_count(written, 'revision')} so far, up to revision {revision})" if written > 0 else ""
         return Loss(
             revisions=written if written > 0 else None,
-            text=f"the cluster loses all writes that {_join_names(self._members_losing_data)} accepted on the new PVCs{so_far}. The "
+            text=f"the cluster loses all writes that {_join_names(self._members_losing_data)} accepted on the new "
+            f"PVCs{so_far}. The "
             "underlying volumes are not deleted",
         )
 
@@ -477,7 +490,10 @@ class VolumeReservation:
 
     @property
     def _excluded_members(self) -> list[MemberAssessment]:
-        """The members that have no volume to reattach and must be stopped so that they do not vote without data."""
+        """The members that have no volume to reattach.
+
+        They must be stopped, so that they cannot vote in elections while their data is missing.
+        """
         others = (
             m for m in self._assessment.voters if m.node and m not in (*self.reattached_members, *self.intact_members)
         )
@@ -488,7 +504,10 @@ class VolumeReservation:
         )
 
     def takes_precedence_over(self, other: Candidate) -> bool:
-        """Return whether `other` must not be recommended, because Released volumes may have newer data."""
+        """Return whether reattaching Released volumes takes precedence over the candidate `other`.
+
+        If it does, `other` must not be recommended, because the volumes may contain newer data.
+        """
         if self._report.volumes.failure is not None:
             return other.way is RecoveryMethod.RESTORE
         return bool(self.selected_volumes) and (
@@ -601,10 +620,10 @@ class VolumeReservation:
         return [*member.data.peek.peer_urls] if member is not None and member.data and member.data.peek else []
 
     def _await_members(self, plan: StepList, members: Sequence[MemberAssessment]) -> None:
-        """Add a step that waits for the members.
+        """Add a step that waits until the members are ready.
 
-        Member IDs are checked only if the original cluster has quorum. Otherwise, the observed IDs may belong to a
-        newly bootstrapped cluster and differ from the IDs on the volumes.
+        The step checks the member IDs only if the original cluster has quorum. If it does not, the observed IDs may
+        belong to a newly bootstrapped cluster and may not match the IDs stored on the volumes.
         """
         absent = [member.name for member in self._assessment.members if member not in members]
         plan.add(
@@ -632,7 +651,8 @@ class VolumeReservation:
             yield (
                 hint(
                     f"The replaced {singular_or_plural(len(replaced), 'volume', 'volumes')} ({', '.join(replaced)}) "
-                    f"{singular_or_plural(len(replaced), 'is', 'are')} kept in the Released state. After the cluster has been "
+                    f"{singular_or_plural(len(replaced), 'is', 'are')} kept in the Released state. After the cluster "
+                    "has been "
                     "stable for a few days, delete only the replaced volumes and their disks:",
                     ShellCommand(f"kubectl delete persistentvolume {' '.join(replaced)}"),
                 )
@@ -690,7 +710,10 @@ def _may_be_rebootstrapped(member: MemberAssessment) -> bool:
 
 
 def find_volume_problems(step: steps.CheckVolumes, data_by_node: Mapping[str, DataState]) -> dict[str, str]:
-    """Check the data on the reattached volumes, and return the problem for each node on which etcd must not start."""
+    """Check the data on the reattached volumes, and return the problems found, keyed by node.
+
+    etcd must not be started on a node that has a problem.
+    """
     peeks = {node: data.peek for node, data in data_by_node.items() if data.peek is not None}
     best = max(peeks, key=lambda node: peeks[node].revision, default=None)
     cluster_id = step.cluster_id or (format_etcd_id(data_by_node[best].cluster_id or 0) if best else None)
@@ -706,9 +729,15 @@ def find_volume_problems(step: steps.CheckVolumes, data_by_node: Mapping[str, Da
         if data.damage or not data.is_complete or data.peek is None:
             return f"the data is damaged: {data.damage or 'cannot read the database or the WAL'}"
         if format_etcd_id(data.cluster_id or 0) != cluster_id:
-            return f"the data is from etcd cluster {format_etcd_id(data.cluster_id or 0)}, but this cluster is {cluster_id}"
+            return (
+                f"the data is from etcd cluster {format_etcd_id(data.cluster_id or 0)}, but this cluster is "
+                f"{cluster_id}"
+            )
         if listed and format_etcd_id(data.member_id or 0) not in listed:
-            return f"the data belongs to member {format_etcd_id(data.member_id or 0)}, which has since been removed or replaced"
+            return (
+                f"the data belongs to member {format_etcd_id(data.member_id or 0)}, which has since been removed or "
+                "replaced"
+            )
         if step.serving_revision is not None and data.peek.revision > step.serving_revision:
             return (
                 f"the data has diverged from the running cluster. The volume (revision {data.peek.revision}) has "

@@ -20,9 +20,10 @@ _DAY = timedelta(days=1)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LifecycleAction:
-    """An expiration or an archive transition of an enabled lifecycle rule.
+    """An action of an enabled bucket lifecycle rule, which either expires or archives objects.
 
-    Either `after_days` or `from_date` is set. From that date on, the action also applies to new objects.
+    Either `after_days` or `from_date` is set. Once `from_date` has passed, the action applies even to newly created
+    objects.
     """
 
     rule_id: str
@@ -39,7 +40,10 @@ class LifecycleAction:
         return self.larger_than_bytes is not None or self.smaller_than_bytes is not None
 
     def matches_folder(self, folder: str) -> bool:
-        """Return whether the prefix matches any object in a folder whose entries are named by snapshot ID."""
+        """Return whether the lifecycle rule's prefix could match an object in `folder`.
+
+        The names in the folder are assumed to start with a snapshot ID.
+        """
         if folder.startswith(self.prefix):
             return True
         return self.prefix.startswith(folder) and self.prefix[len(folder)].isdigit()
@@ -57,7 +61,7 @@ class RetainedObjects:
     max_age: timedelta | None
     """How long the objects are kept, or None if there is no age limit."""
     reason: str
-    """A clause that names the setting, such as "retention.keep_daily keeps them for up to 30 days"."""
+    """An explanation of `max_age`, such as "retention.keep_daily keeps snapshots for up to 30 days"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +77,10 @@ class LifecycleProblem:
 def retained_snapshots(
     layout: ClusterLayout, policy: RetentionPolicy, *, interval: timedelta | None, has_pins: bool
 ) -> RetainedObjects:
-    """Return how long snapshots are kept. `interval` is the longest gap of the schedule, or None without one."""
+    """Return a description of how long the retention policy keeps snapshots, and why.
+
+    `interval` is the longest time between two scheduled snapshots, or None if there is no schedule.
+    """
     max_ages = dict(_max_ages(policy, interval))
     max_age = None
     if policy.is_empty:
@@ -94,7 +101,10 @@ def retained_changes(layout: ClusterLayout, keep: timedelta) -> RetainedObjects:
 
 
 def _max_ages(policy: RetentionPolicy, interval: timedelta | None) -> Iterator[tuple[str, timedelta]]:
-    """Yield each setting with the age of the oldest snapshot that it keeps, just before the next scheduled one."""
+    """Yield the name of each retention setting and the maximum age of the snapshots that it keeps.
+
+    The oldest snapshot reaches that age just before the next scheduled snapshot is taken.
+    """
     rules = (
         ("keep_hourly", policy.keep_hourly, timedelta(hours=1)),
         ("keep_daily", policy.keep_daily, _DAY),
@@ -114,7 +124,10 @@ def _max_ages(policy: RetentionPolicy, interval: timedelta | None) -> Iterator[t
 
 
 def conflicting_actions(actions: Iterable[LifecycleAction], retained: RetainedObjects) -> list[LifecycleAction]:
-    """Return the actions that take effect too early. Size filters are not evaluated."""
+    """Return the lifecycle actions that would delete or archive objects before their retention period ends.
+
+    This function ignores the actions' object size filters.
+    """
     return [
         action
         for action in actions
@@ -127,7 +140,10 @@ def _is_too_early(action: LifecycleAction, max_age: timedelta | None) -> bool:
 
 
 def matches_any_size(action: LifecycleAction, sizes_bytes: Collection[int]) -> bool:
-    """Return whether the size filter matches a stored object. If nothing is stored yet, assume that it will."""
+    """Return whether the lifecycle action's size filter matches any of the given object sizes.
+
+    Returns True if no objects are stored yet, because future objects may match.
+    """
     return not sizes_bytes or any(map(action.matches_size, sizes_bytes))
 
 
@@ -145,7 +161,8 @@ def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> Lif
         summary = f"{rule} of the bucket deletes {objects} {when}, but {retained.reason}"
         return LifecycleProblem(EXPIRES, summary, f"{next_step}.", action.rule_id)
     summary = (
-        f"{rule} of the bucket moves {objects} to the archive storage class {escape_unprintable(action.archive_class)} {when}, but "
+        f"{rule} of the bucket moves {objects} to the archive storage class "
+        f"{escape_unprintable(action.archive_class)} {when}, but "
         f"{retained.reason}. Archived objects cannot be read until they are restored, which can take hours"
     )
     next_step += ", or use a storage class with instant access, such as GLACIER_IR."

@@ -2,32 +2,36 @@
 
 These snapshots are kept regardless of the policy:
 
-- The newest `min_restore_points` verified snapshots, and at least one.
-- Every snapshot newer than the newest verified one. If none is verified, nothing is removed.
+- The newest `min_restore_points` verified snapshots. At least one verified snapshot is always kept.
+- Every snapshot newer than the newest verified one. If no snapshot is verified, nothing is removed.
 - The snapshots used by the last successful drill, the last complete drill and the last decryption. Their records are
   the only evidence that a recovery works.
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
-- Snapshots that are dated in the future, and misdated imports. They do not count toward any rule.
+- Snapshots that are dated in the future, and imported snapshots with an incorrect date. They do not count toward any
+  rule's limit.
 - Snapshots that appear older than the newest verified one but have a higher revision in the same etcd cluster, which
   indicates a slow clock.
 - The verified snapshots immediately before and after a `ClusterReset`. Until the reset is resolved, the policy is
   applied separately to the snapshots of the new cluster.
 - Snapshots that the change log needs (`domain/changes/retention.py`).
 
-The policy keeps the last N snapshots, one snapshot per hour, day, ISO week, month and year in its time zone, and all
-snapshots within a duration. An empty policy keeps everything.
+A policy can keep the last N snapshots, all snapshots within a duration, and one snapshot per hour, day, ISO week, month
+or year in its time zone. An empty policy keeps everything.
 
-- Each period keeps its newest verified snapshot, or else its newest unverified one, or else its newest damaged one.
-  Only verified snapshots count toward the limit, so a series of failures never displaces good snapshots.
-- Durations count back from the newest verified snapshot. The current time is used only to detect future dates, so
-  neither an outage nor a wrong clock causes deletions.
-- If the store is too full for a new snapshot, the rules count that snapshot in advance. Each count-based rule then
-  releases at most one snapshot, even after repeated attempts.
+- One snapshot is kept for each period. The newest verified snapshot is preferred, then the newest unverified one, and
+  then the newest damaged one. Only verified snapshots count toward the limit, so a series of failures never causes good
+  snapshots to be deleted.
+- Durations are measured backward from the newest verified snapshot. The current time is used only to detect future
+  dates, so neither an outage nor a wrong clock causes deletions.
+- If the store is too full for a new snapshot, the rules are applied as if that snapshot already existed. Each
+  count-based rule then keeps at most one snapshot fewer, even after repeated attempts.
 
-Snapshots without a trusted signature never affect the decisions about trusted ones, so an attacker cannot evict a good
-snapshot by adding others. Their own retention is decided by applying the same rules to all snapshots together.
+Snapshots without a trusted signature never affect which trusted snapshots are kept, so an attacker cannot get a good
+snapshot deleted by adding others. To decide which untrusted snapshots to keep, the same rules are applied to all
+snapshots together.
 
-`decide_retention` is pure and idempotent, and a larger policy never removes more. Unreadable entries are never removed.
+`decide_retention` is pure and idempotent. Increasing a policy's limits never causes more snapshots to be removed.
+Unreadable entries are never removed.
 """
 
 from __future__ import annotations
@@ -49,9 +53,9 @@ from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.domain.text import format_duration
 
 MAX_UNSIGNED_PROTECTION = timedelta(days=400)
-"""The maximum age up to which an unsigned snapshot is protected by its own metadata, such as a drill result.
+"""How long an unsigned snapshot's own metadata, such as a drill result, can protect it from deletion.
 
-The age is measured from the newest verified snapshot.
+The snapshot's age is measured relative to the newest verified snapshot.
 """
 _DAY = timedelta(days=1)
 _HORIZON_DAYS = 3700
@@ -141,7 +145,7 @@ class RetentionDecision:
 
 @dataclass(frozen=True, slots=True)
 class RetentionPlan:
-    """A decision for every readable snapshot, oldest first."""
+    """The decisions to keep or remove each readable snapshot, ordered from oldest to newest."""
 
     cluster: str
     decisions: tuple[RetentionDecision, ...]
@@ -157,7 +161,10 @@ class RetentionPlan:
 
     @property
     def kept_bases(self) -> tuple[Snapshot, ...]:
-        """The retained snapshots that have reliable dates and can be a base for the change log, oldest first."""
+        """The retained snapshots on top of which the change log can be replayed, oldest first.
+
+        Snapshots with unreliable dates are excluded.
+        """
         return tuple(
             decision.snapshot
             for decision in self.kept
@@ -193,9 +200,10 @@ def decide_retention(
     changes: RetainedLog | None = None,
     reserve_for_next: bool = False,
 ) -> RetentionPlan:
-    """Apply a retention policy to a catalog.
+    """Apply a retention policy to a catalog, and return a plan of which snapshots to keep and remove.
 
-    `reserve_for_next` counts a new snapshot in advance, to free space for it in a full store.
+    If `reserve_for_next` is true, the policy is applied as if the next snapshot already existed. This frees space for
+    that snapshot when the store is full.
     """
     # During an unresolved cluster reset, the snapshots with and without the original data are evaluated separately.
     # The next snapshot belongs to the group of the cluster that is running now.
@@ -308,7 +316,10 @@ def _exemptions(snapshot: Snapshot, *, cluster: str, now: datetime) -> Iterator[
 
 
 def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iterator[_Rule]:
-    """Yield the rules that protect the snapshots that a recovery would use. `eligible` is ordered newest first."""
+    """Yield the retention rules that always keep the snapshots needed for a recovery.
+
+    `eligible` must be ordered newest first.
+    """
     verified = [snapshot for snapshot in eligible if snapshot.is_verified]
     if not verified:
         yield lambda _: RetentionReason(
@@ -427,14 +438,20 @@ def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
 
 @dataclass(frozen=True, slots=True)
 class _CountedRule:
-    """Keeps the best snapshot of each period, newest first, until it has kept `count` verified snapshots."""
+    """A retention rule that keeps one snapshot per period, preferring verified snapshots.
+
+    The rule starts with the most recent period and stops after it has kept `count` verified snapshots.
+    """
 
     code: RetentionReasonCode
     count: int
     bucket_of: _BucketOf
 
     def bind(self, eligible: Sequence[Snapshot]) -> _Rule:
-        """Return the rule for the given snapshots, which must be ordered newest first."""
+        """Apply this rule to `eligible`, and return a function that looks up the result for a snapshot.
+
+        `eligible` must be ordered newest first.
+        """
         kept: dict[str, RetentionReason] = {}
         representatives: dict[str, str] = {}
         counted = 0
@@ -519,10 +536,11 @@ def forecast_retention(
     interval: timedelta | None,
     changes: RetainedLog | None = None,
 ) -> RetentionForecast | None:
-    """Predict when retention will remove the last of the given snapshots, so that their key can be discarded.
+    """Predict when the retention policy will have removed all of the given snapshots.
 
-    The forecast simulates a new verified snapshot every `interval`. It does not simulate drills, so the last drilled
-    snapshot is kept indefinitely. Returns None if there is no schedule, policy or verified snapshot.
+    After that time, their decryption key can be discarded. The forecast assumes that a new verified snapshot is taken
+    every `interval`. It assumes no further drills, so the snapshot used by the last drill is kept indefinitely. Returns
+    None if there is no schedule, policy or verified snapshot.
     """
     newest = catalog.newest_verified
     if newest is None or policy is None or not interval:
@@ -561,7 +579,10 @@ def forecast_retention(
 def _simulated_times(
     policy: RetentionPolicy, *, now: datetime, then: datetime, interval: timedelta
 ) -> Iterator[datetime]:
-    """Yield only those future snapshot times that can affect retention at the time `then`."""
+    """Yield the times of simulated future snapshots for a retention forecast.
+
+    Times that cannot affect the retention decisions at the time `then` are skipped.
+    """
     rules = (
         (interval, max(policy.keep_last, policy.min_restore_points)),
         (timedelta(hours=1), policy.keep_hourly),

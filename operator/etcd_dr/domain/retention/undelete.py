@@ -1,8 +1,9 @@
-"""Chooses the hidden objects that `snapshot undelete` restores.
+"""Chooses which objects hidden by delete markers `snapshot undelete` should restore.
 
-In a versioned bucket without Object Lock, etcd-dr's own deletions also leave delete markers. These objects must stay
-deleted: removed snapshots, discarded uploads, removed pins, pruned change log segments, slot claims and released
-recovery locks. Only snapshots have removal records, so the other objects are identified by name and deletion time.
+In a versioned bucket without Object Lock, etcd-dr also creates delete markers when it deletes objects on purpose. Such
+objects must stay deleted. They include removed snapshots, discarded uploads, removed pins, pruned change log segments,
+schedule slot claims and released recovery locks. Removed snapshots are recognized by their removal records, and the
+other objects by their names and deletion times.
 """
 
 from __future__ import annotations
@@ -20,11 +21,12 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
 
 _FOLDER_DELETION_TIME = timedelta(minutes=1)
-"""The time that a recursive delete can take for one snapshot folder."""
+"""The longest time that deleting all objects in one snapshot folder is expected to take."""
 _CLUSTER_DELETION_TIME = timedelta(hours=1)
-"""The time that a recursive delete can take for all objects of a cluster.
+"""The longest time that deleting all objects of a cluster is expected to take.
 
-If a pruned segment is restored by mistake, retention removes it again.
+Overestimating is harmless. If a pruned change log segment is restored by mistake, the retention policy removes it
+again.
 """
 
 
@@ -41,7 +43,10 @@ class UndeletePlan:
 
     @property
     def batches(self) -> tuple[list[HiddenObject], list[HiddenObject]]:
-        """The objects in two batches. Manifests come last, so that a snapshot is complete when it is listed again."""
+        """The objects to restore, split into two batches.
+
+        The manifests are in the second batch, so that a snapshot does not reappear in listings until it is complete.
+        """
         manifests = [hidden for hidden in self.objects if hidden.key.endswith(f"/{MANIFEST_NAME}")]
         others = [hidden for hidden in self.objects if not hidden.key.endswith(f"/{MANIFEST_NAME}")]
         return others, manifests
@@ -96,7 +101,11 @@ def _records(
 def _segments(
     layout: ClusterLayout, catalog: Catalog, hidden_objects: Iterable[HiddenObject], listed: Sequence[Segment]
 ) -> Iterator[HiddenObject]:
-    """Yield the segments that were hidden since the deletion started, unless a listed segment has the same changes."""
+    """Yield the deleted change log segments that should be restored.
+
+    A segment qualifies if it was deleted around the time of the first unexpected deletion, or later. It is skipped if a
+    segment in `listed` already contains the same changes.
+    """
     hidden_segments = dict(_parse_segments(layout, hidden_objects))
     merged_into = dict(redundant_segments([*listed, *hidden_segments]))
     unique = {segment: hidden for segment, hidden in hidden_segments.items() if segment not in merged_into}
@@ -114,9 +123,10 @@ def _segments(
 def _unexplained_deletions(
     hidden_segments: dict[Segment, HiddenObject], listed: Sequence[Segment], catalog: Catalog
 ) -> Iterator[datetime]:
-    """Yield the deletion times of segments that retention cannot have pruned.
+    """Yield the deletion times of change log segments that the retention policy cannot have deleted.
 
-    Retention prunes a recording from its start, and keeps the changes after the newest verified snapshot.
+    The policy always deletes the oldest segments of a recording first, and never deletes changes made after the newest
+    verified snapshot.
     """
     oldest_listed: dict[SnapshotId, SegmentName] = {}
     for segment in sorted(listed):

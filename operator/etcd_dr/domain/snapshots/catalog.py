@@ -1,14 +1,14 @@
 """The catalog of a cluster's snapshots, and the records that track their removal.
 
-etcd-dr writes `removed/<snapshot id>.json` before it deletes any object of a snapshot. That record preserves the times
-and verification results that reports need.
+etcd-dr writes `removed/<snapshot id>.json` before it deletes any object of a snapshot. That record preserves the
+timestamps and verification results that reports need.
 
-Each signed manifest refers to the signed snapshots before it, and `newest.json` lists the snapshots that no manifest
-refers to yet. A referenced snapshot has vanished if it is missing and has no signed removal record. The cause can be a
-manual deletion, a lifecycle rule, an etcd-dr instance without a signing key, or an attacker.
+Each signed manifest refers to the preceding signed snapshots, and `newest.json` lists the snapshots that no manifest
+refers to yet. A referenced snapshot is reported as *vanished* if it is missing and has no signed removal record. It may
+have been deleted by a user, a lifecycle rule, an etcd-dr instance without a signing key, or an attacker.
 
-Anyone with write access can also roll back `newest.json`. Only a process that has already seen the newer snapshots can
-then detect their deletion.
+Anyone with write access can delete the newest snapshots and revert `newest.json` to an older version. Such a deletion
+can be detected only by a process that has already seen those snapshots.
 """
 
 from __future__ import annotations
@@ -75,10 +75,11 @@ class ClusterMarker(StoredRecord):
 
 
 def find_misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> Mapping[str, Snapshot]:
-    """Map the ID of each misdated snapshot to the oldest snapshot that contradicts its date.
+    """Find the snapshots whose dates are inconsistent with their revisions.
 
-    A date is unreliable if it is after `now`, or if it comes from the modification time of an imported file, which may
-    be a copy. Such a snapshot is misdated if a reliably dated, earlier snapshot has a higher revision.
+    Only unreliable dates are checked: dates after `now`, and dates taken from the modification time of an imported
+    file, which may be a copy. A snapshot is misdated if an earlier snapshot with a reliable date has a higher revision.
+    The result maps the ID of each misdated snapshot to the oldest such earlier snapshot.
     """
     ordered = sorted(snapshots, key=attrgetter("order"))
     unreliable = [snapshot for snapshot in ordered if _has_unreliable_date(snapshot, now)]
@@ -100,7 +101,11 @@ def _has_unreliable_date(snapshot: Snapshot, now: datetime | None) -> bool:
 
 
 def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> tuple[Snapshot, ...]:
-    """Sort snapshots by time. A misdated snapshot is placed before the snapshot that contradicts its date."""
+    """Sort snapshots from oldest to newest.
+
+    A snapshot with an incorrect date (see `find_misdated`) is placed before the first reliably dated snapshot that has
+    a higher revision.
+    """
     listed = tuple(snapshots)
     conflicts = find_misdated(listed, now=now)
     if not conflicts:
@@ -114,9 +119,10 @@ def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) 
 
 
 def expired_external_backups(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
-    """Return the external backups that their backup tool has rotated out. `snapshots` are ordered oldest first.
+    """Return the external backups that their backup tool has deleted as part of its normal rotation.
 
-    A missing backup counts as expired only if a newer one exists and it is not pinned. Any other loss must be reported.
+    `snapshots` must be ordered oldest first. A missing backup is considered expired only if it is not pinned and a
+    newer backup exists. Any other missing backup must be reported as lost.
     """
     external = [snapshot for snapshot in snapshots if snapshot.summary.external_file is not None]
     last = max((index for index, snapshot in enumerate(external) if not snapshot.is_data_missing), default=0)
@@ -167,8 +173,10 @@ class RemovedSnapshot(StoredRecord):
     count as verified."""
     proofs: tuple[PastVerification, ...] = ()
     recorded_after: int | None = None
-    """The revision from which a verified change log led to this snapshot. None if there was no such change log, or if
-    this is unknown."""
+    """The revision after which the change log was verified against this snapshot.
+
+    None if there was no verified change log, or if the revision is unknown.
+    """
     late: tuple[LatePeriod, ...] = ()
     """The same as `changes.late` in a manifest."""
 
@@ -181,7 +189,10 @@ class CheckedRemoval:
 
 @dataclass(frozen=True, slots=True)
 class VanishedSnapshot:
-    """A snapshot that is missing without a signed removal record. `named_by` is the remaining reference to it."""
+    """A snapshot that is missing from the store and has no signed removal record.
+
+    `named_by` identifies what still refers to the snapshot, such as a later manifest.
+    """
 
     snapshot_id: str
     named_by: str
@@ -198,7 +209,7 @@ class UnreadableEntry:
 
 @dataclass(frozen=True, slots=True)
 class UncommittedEntry:
-    """A snapshot folder without a manifest, which belongs to a running or interrupted upload."""
+    """A snapshot folder that has no manifest, because its upload is in progress or was interrupted."""
 
     name: str
     newest_object_at: datetime
@@ -217,10 +228,10 @@ class RecoveredSnapshot:
 
 @dataclass(frozen=True)
 class Catalog:
-    """The snapshots of one cluster, oldest first, and the other entries found in its part of the store.
+    """The snapshots of one cluster, oldest first, and the other entries stored under the cluster's prefix.
 
     If trusted signers are configured, snapshots without a trusted signature are listed separately in `unsigned`, so
-    that they are never used by accident. The class has no `slots`, because it caches derived values.
+    that they are never used by accident. The class does not use `__slots__`, because it has cached properties.
     """
 
     cluster: str
@@ -241,7 +252,10 @@ class Catalog:
 
     @property
     def has_unchecked_signatures(self) -> bool:
-        """Whether snapshots are signed although no trusted signers are configured, which suggests a missing setting."""
+        """Whether the catalog contains signed snapshots even though no trusted signers are configured.
+
+        This suggests that the user has forgotten to configure the signers.
+        """
         return any(
             snapshot.summary.previous and snapshot.signature.status is SignatureStatus.NOT_CHECKED
             for snapshot in self.snapshots
@@ -249,7 +263,7 @@ class Catalog:
 
     @cached_property
     def lost_ids(self) -> frozenset[str]:
-        """The IDs of the vanished snapshots that do not even have an unsigned or unreadable manifest."""
+        """The IDs of the vanished snapshots whose manifest is missing, rather than unsigned or unreadable."""
         present_ids = {entry.summary.id for entry in self.all_snapshots} | {entry.name for entry in self.unreadable}
         return frozenset(snapshot.snapshot_id for snapshot in self.vanished) - present_ids
 
@@ -261,7 +275,10 @@ class Catalog:
         return replace(self, snapshots=oldest_first((*self.snapshots, *trusted)), unsigned=rest)
 
     def with_pin(self, snapshot_id: SnapshotId, pin: Pin) -> Catalog:
-        """Return a copy in which the snapshot is pinned in memory only. An existing pin is preserved."""
+        """Return a copy of the catalog in which the given snapshot is pinned.
+
+        The pin is not written to the store. If the snapshot is already pinned, its existing pin is kept.
+        """
         pinned = (
             replace(snapshot, pin=pin) if snapshot.id == snapshot_id and snapshot.pin is None else snapshot
             for snapshot in self.snapshots
@@ -296,9 +313,9 @@ class Catalog:
         )
 
     def last_taken_at(self, *, now: datetime) -> datetime | None:
-        """Return when the newest snapshot was taken.
+        """Return the time when the newest snapshot was taken, or None if there is no snapshot.
 
-        Future dates are ignored, because they would suspend the schedule.
+        Snapshots dated in the future are ignored, because they would delay the next scheduled snapshot.
         """
         times = (snapshot.taken_at for snapshot in reversed(self.snapshots))
         return next(
@@ -307,7 +324,7 @@ class Catalog:
 
     @cached_property
     def drills(self) -> tuple[tuple[Snapshot, Verification], ...]:
-        """Each drilled snapshot paired with its latest drill result, most recent drill first."""
+        """Pairs of a snapshot and its latest restore drill result, with the most recent drill first."""
         drills = [(snapshot, drill) for snapshot in self.snapshots if (drill := snapshot.drill)]
         return tuple(sorted(drills, key=lambda pair: pair[1].at, reverse=True))
 
@@ -330,10 +347,10 @@ class Catalog:
         return last if last is not None and not last[1].passed else None
 
     def shares_no_member_with(self, topology: tuple[TopologyMember, ...]) -> bool:
-        """Return whether none of the members shares an ID, name or peer URL with a member in any snapshot.
+        """Return whether `topology` has no member in common with any snapshot in the catalog.
 
-        One match is enough, because a recovery changes IDs but keeps names or addresses. Returns False if either side
-        has no known members.
+        Two members are considered the same if their ID, name or peer URL matches, because a recovery changes IDs but
+        keeps names or addresses. Returns False if `topology` is empty or the snapshots list no members.
         """
         known = (member for snapshot in self.snapshots for member in snapshot.manifest.topology)
         return have_no_member_in_common(known, topology)

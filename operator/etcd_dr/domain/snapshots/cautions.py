@@ -1,4 +1,4 @@
-"""Cautions mark snapshots that are intact but are probably not what a user wants to restore."""
+"""Warnings, called cautions, about snapshots that are intact but are probably the wrong ones to restore."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ class Caution:
 
 
 def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
-    """Return the cautions by snapshot ID. `snapshots` are ordered oldest first."""
+    """Return warnings about snapshots that are probably the wrong ones to restore, keyed by snapshot ID.
+
+    `snapshots` must be ordered oldest first.
+    """
     resets = find_resets(snapshots)
     cautions = {}
     for snapshot in snapshots:

@@ -1,13 +1,15 @@
 """Detects a cluster reset, in which a lost cluster was bootstrapped again without its data.
 
-A snapshot indicates a reset if it has a different history, fewer keys and a Raft entry for every revision. A restored
-cluster has too few entries to qualify, and a mass deletion continues the same history. Manual imports are ignored.
+A snapshot indicates a reset if it does not continue the history of the earlier snapshots, has fewer keys than they do,
+and has at least one Raft entry per revision. These criteria exclude a restored cluster, which has fewer Raft entries
+than revisions, and a mass deletion, which continues the same history. Manually imported snapshots are ignored.
 
 Until the reset is resolved, recovery plans, drills, retention and `latest-verified` use the last verified snapshot from
-before it. Snapshots of the new cluster are kept, but must be selected explicitly.
+before the reset. Snapshots of the new cluster are kept, but must be selected explicitly.
 
-A reset may be intentional. It is resolved when the new cluster has about as many keys as the old one, when a user pins
-one of its snapshots or saves one with `--accept-new-cluster-id`, or after 30 days.
+A reset may be intentional. It is considered resolved after 30 days, or when the new cluster has about as many keys as
+the old one. A user can also resolve it by pinning a snapshot of the new cluster or by saving a snapshot with
+`--accept-new-cluster-id`.
 """
 
 from __future__ import annotations
@@ -25,18 +27,24 @@ from etcd_dr.domain.text import format_count
 
 INITIAL_REVISION = 1
 _MIN_RESTORED_FRACTION = 0.8
-"""The minimum fraction of keys that a recovery is expected to restore. The others may be newer or have expired."""
+"""The minimum fraction of the cluster's keys that a recovery is expected to restore.
+
+The remaining keys may have expired or may have been created after the restore point.
+"""
 _ACCEPT_AFTER = timedelta(days=30)
 _INDEX_TOLERANCE = 10
-"""A tolerance in Raft entries, because a member does not read its revision and its applied index atomically."""
+"""The tolerance, in Raft entries, for comparing a member's revision with its applied index.
+
+It is needed because etcd does not read the two values atomically.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterReset:
     """An event in which the cluster was bootstrapped again without its data.
 
-    `last` and `first` are the verified snapshots immediately before and after the reset. `resolved_by` is the first
-    snapshot that has the data again, or with which the new cluster was accepted.
+    `last` is the last verified snapshot before the reset, and `first` is the first one after it. `resolved_by` is the
+    first snapshot taken after the data was recovered or the new cluster was accepted.
     """
 
     last: Snapshot
@@ -61,7 +69,7 @@ class ClusterReset:
         return not self.is_resolved and self.includes(snapshot)
 
     def includes(self, snapshot: Snapshot) -> bool:
-        """Whether a snapshot was taken while the cluster was without its data, even if it has recovered since."""
+        """Return whether the snapshot was taken after this reset occurred and before it was resolved."""
         if self.resolved_by is not None and snapshot.order >= self.resolved_by.order:
             return False
         return snapshot.order >= self.first.order and not snapshot.summary.is_imported
@@ -120,10 +128,11 @@ def newest_good(snapshots: Sequence[Snapshot]) -> Snapshot | None:
 def is_from_reset_cluster(
     good: Snapshot | None, reset: ClusterReset | None, *, cluster_id: int, revision: int, entries: int | None
 ) -> bool:
-    """Return whether a database belongs to a cluster that was bootstrapped without the data in snapshot `good`.
+    """Return whether a database belongs to a cluster that was bootstrapped again without its earlier data.
 
-    `reset` is the catalog's unresolved reset, and `entries` is the database's applied Raft index. A cluster that was
-    restored long ago and never backed up since cannot be distinguished from a reset.
+    `good` is a snapshot that contains the earlier data. `reset` is the catalog's unresolved reset, if any, and
+    `entries` is the database's applied Raft index. If a cluster was restored long ago and has not been backed up since,
+    it cannot be distinguished from a cluster that was reset.
     """
     if good is None or good.summary.is_imported or _is_restored(revision, entries):
         return False
@@ -137,7 +146,10 @@ def is_from_reset_cluster(
 
 
 def _is_restored(revision: int, entries: int | None) -> bool:
-    """Return whether a database has too few Raft entries for its revision, which means that it was restored."""
+    """Return whether a database was restored from a snapshot.
+
+    A restored database has fewer Raft entries than would be needed to reach its revision.
+    """
     return written_range(revision, entries=entries).after > INITIAL_REVISION
 
 
@@ -147,10 +159,11 @@ def _resolves_reset(snapshot: Snapshot, reset: ClusterReset) -> bool:
 
 
 def _has_fewer_keys(snapshot: Snapshot, other: Snapshot) -> bool:
-    """Return whether `snapshot` has significantly fewer keys than `other`, excluding Events if both counted them.
+    """Return whether `snapshot` has significantly fewer keys than `other`.
 
-    A new Kubernetes cluster creates hundreds of keys automatically. If the `kube-system` namespace has a different
-    identity, any decrease is therefore significant.
+    Kubernetes Events are excluded from the comparison if both snapshots record how many they contain. If the
+    `kube-system` namespace shows that the snapshots come from different Kubernetes clusters, any decrease is
+    significant, because even a new cluster has hundreds of keys.
     """
     keys = snapshot.non_event_keys
     other_keys = other.non_event_keys
@@ -177,7 +190,7 @@ def is_confirmed(snapshot: Snapshot) -> bool:
 
 
 def _are_different_clusters(snapshot: Snapshot, other: Snapshot) -> bool:
-    """Return whether the snapshots are external backups of different clusters that share a location."""
+    """Return whether the two snapshots are external backups that different clusters wrote to one location."""
     if snapshot.summary.external_file is None or other.summary.external_file is None:
         return False
     return have_no_member_in_common(snapshot.summary.external_topology, other.summary.external_topology)

@@ -1,11 +1,12 @@
 """Companion files are the control-plane files that a recovery needs in addition to the database.
 
-They are stored in one tar archive under the name `<origin>/<path>`. The origin is a node, or `local` for the machine
-that ran the command. Only regular files and their permission bits are preserved. The manifest lists the files, but
-never includes their content.
+They are stored in one tar archive, with names of the form `<origin>/<path>`. The origin is a node name, or `local` for
+the machine that ran the command. Only regular files and their permission bits are preserved. The manifest lists the
+files, but never includes their content.
 
-Archives are untrusted, because anyone can encrypt to a public recipient. An archive is rejected entirely if it exceeds
-the limits or contains an invalid name, a duplicate or anything other than a regular file.
+Even encrypted archives are untrusted, because anyone who knows the public key can create one. The entire archive is
+rejected if it exceeds the limits in `CompanionLimits` or contains an invalid name, a duplicate name or anything other
+than a regular file.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class CompanionFile:
 
 @dataclass(frozen=True, slots=True)
 class CompanionLimits:
-    """Limits that prevent a misconfigured path from uploading an entire disk."""
+    """Limits on companion files, which prevent an entire disk from being uploaded if a path is misconfigured."""
 
     total_bytes: int = 16 << 20
     files: int = 1000
@@ -83,7 +84,10 @@ def companion_name(origin: str, path: str) -> str:
 
 
 def parse_name(name: str) -> tuple[str, str]:
-    """Split a name into its origin and absolute path. Raises ValueError if it is malformed or allows path traversal."""
+    """Split a companion file name into its origin and its absolute path.
+
+    Raises ValueError if the name is malformed or would allow path traversal.
+    """
     origin, slash, rest = name.partition("/")
     parts = rest.split("/")
     if not slash or not _ORIGIN.fullmatch(origin) or len(name) > _MAX_NAME_LENGTH:
@@ -148,7 +152,10 @@ def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[Compa
 
 
 def _check_end(body: bytes, offset: int) -> None:
-    """Check that only zeros follow `offset`, because `tarfile` treats a corrupt header as the end of the archive."""
+    """Raise ValueError if the archive contains any nonzero bytes after `offset`.
+
+    This check is needed because `tarfile` silently treats a corrupt header as the end of the archive.
+    """
     if any(body[offset:]):
         raise ValueError(f"the archive is corrupt at byte {offset}")
 

@@ -2,8 +2,8 @@
 
 All commands and notifications use these results, so each threshold is applied in only one place.
 
-The severity is intended for the on-call engineer. An old snapshot is only informational if there is no schedule.
-External backups are assumed to have one.
+The severity indicates how urgent a result is for the on-call engineer. If snapshots are not scheduled, an old snapshot
+is reported only as information. External backups are always assumed to be scheduled.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.hints import ShellCommand, hint, hint_commands
 
 CATCH_UP_PERIOD = timedelta(minutes=15)
-"""The time allowed for the first snapshot after a pause. It matches the delay in charts/etcd-dr/files/alerts.yaml."""
+"""The time allowed for taking the first snapshot after the schedule resumes.
+
+It matches the alert delay in charts/etcd-dr/files/alerts.yaml.
+"""
 _AGE_WITHOUT_SCHEDULE = timedelta(days=1)
 _ASSUMED_EXTERNAL_INTERVAL = timedelta(days=1)
 _DEFAULT_MAX_DRILL_AGE = timedelta(days=90)
@@ -49,8 +52,8 @@ EXTERNAL_TOOL_HINT = hint(
 class BackupEvaluation:
     """The result of one check of a cluster's backups.
 
-    `limit` is the threshold that `age` was compared with. `code` is set if all callers report the result under the same
-    code. `snapshot_ids` lists the affected snapshots, newest first.
+    `limit` is the threshold that `age` was compared with. `code` is the finding code, which is set only if it is the
+    same for all callers. `snapshot_ids` lists the affected snapshots, newest first.
     """
 
     severity: Severity
@@ -73,7 +76,10 @@ class BackupEvaluation:
 def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
     if newest.is_verified:
         return BackupEvaluation(Severity.OK, f"the newest snapshot ({newest.id}) is verified")
-    fallback = f"A recovery would fall back to a snapshot taken {format_rough_duration(newest.taken_at - verified.taken_at)} earlier"
+    fallback = (
+        f"A recovery would fall back to a snapshot taken {format_rough_duration(newest.taken_at - verified.taken_at)} "
+        "earlier"
+    )
     if newest.is_damaged:
         summary = f"the newest snapshot is damaged ({newest.damage}). {fallback}"
         next_step = hint(
@@ -90,7 +96,7 @@ def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
 
 
 def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | None:
-    """Report a newest verified snapshot that is dated in the future."""
+    """Return a finding if the newest verified snapshot is dated in the future, or None if it is not."""
     newest = catalog.newest_verified
     if newest is None or not is_in_future(newest.summary.taken_at, now=now):
         return None
@@ -119,7 +125,10 @@ def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | Non
 
 
 def is_catching_up(resumed_at: datetime, *, now: datetime, interval: timedelta | None, failures: int) -> bool:
-    """Return whether to suppress age alerts because the first snapshot after a pause is still expected."""
+    """Return whether the schedule resumed so recently that its first snapshot may still be pending.
+
+    Alerts about snapshot age are suppressed during this period.
+    """
     return interval is not None and not failures and now - resumed_at < CATCH_UP_PERIOD
 
 

@@ -1,7 +1,7 @@
-"""Snapshots that delete markers hide.
+"""Types that describe snapshots hidden by delete markers.
 
-In a versioned bucket, a delete request without a version ID adds a delete marker, even under Object Lock. The object
-disappears from listings, but its data remains, and removing the marker restores it.
+In a versioned bucket, a delete request without a version ID adds a delete marker, even if Object Lock is enabled. The
+object disappears from listings, but its data remains. Removing the marker restores the object.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ class HiddenObject:
 
 @dataclass(frozen=True, slots=True)
 class HiddenSnapshot:
-    """A snapshot that etcd-dr did not remove, and whose manifest, data or companion files are hidden."""
+    """A snapshot whose manifest, data or companion files are hidden by delete markers.
+
+    Snapshots that etcd-dr removed on purpose are not considered hidden.
+    """
 
     snapshot_id: str
     taken_at: datetime

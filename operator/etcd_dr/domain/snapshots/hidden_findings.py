@@ -13,7 +13,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
-    """Return the finding about hidden snapshots, or None if there are known to be none."""
+    """Return a finding if snapshots are hidden by delete markers, or if the check for them failed."""
     if catalog.hidden_check_failure is not None:
         return evaluate_check_failure(catalog.hidden_check_failure)
     if not catalog.hidden:
@@ -50,7 +50,10 @@ def _summarize(hidden: Sequence[HiddenSnapshot]) -> str:
     newest_id = hidden[-1].snapshot_id
     if len(hidden) == 1:
         return f"snapshot {newest_id} is hidden by delete markers (deleted at {since})"
-    return f"{format_count(len(hidden), 'snapshot')} are hidden by delete markers (first deleted at {since}, newest: {newest_id})"
+    return (
+        f"{format_count(len(hidden), 'snapshot')} are hidden by delete markers (first deleted at {since}, newest: "
+        f"{newest_id})"
+    )
 
 
 def evaluate_check_failure(failure: HiddenCheckFailure) -> BackupEvaluation:

@@ -1,11 +1,13 @@
 """The catalog index, which caches the records of many snapshots in one object (see docs/stored-format.md).
 
-- The records remain authoritative. An entry is valid only while the store lists the same object names, sizes and times
-  as when the entry was created. An outdated index is therefore slower, but never wrong.
+- The original records remain authoritative. An index entry is used only if the names, sizes and modification times of
+  the snapshot's objects have not changed since the entry was created. An outdated index can therefore slow down reads,
+  but cannot produce wrong results.
 - A snapshot is not indexed if it is pinned, unreadable, missing its data or dated in the future.
-- An entry lists the keys that signed its records. If trusted signers are configured, those keys and the key that
-  signed the index must all be trusted.
-- Blocks are immutable. They are always built from the original records, never from other blocks.
+- An entry lists the keys that signed its records. If trusted signers are configured, those keys and the key that signed
+  the index must all be trusted.
+- Entries are grouped into immutable blocks, which are always built from the original records and never from other
+  blocks.
 """
 
 from __future__ import annotations
@@ -31,7 +33,10 @@ from etcd_dr.errors import ManifestInvalid
 
 BLOCK_ENTRIES = 256
 _MAX_DECOMPRESSED_BYTES = 512 << 20
-"""A limit for each part of a block. It allows for a full block of manifests of the maximum size."""
+"""The maximum decompressed size of each part of an index block.
+
+It is large enough for a full block in which every manifest has the maximum size.
+"""
 
 
 class IndexEntry(NamedTuple):
@@ -44,7 +49,7 @@ class IndexEntry(NamedTuple):
     signed_by: str
     """The public key that signed the manifest. Empty if any of the snapshot's records has no known signer."""
     is_attested: bool
-    """Whether that key signed `vouched.json` instead of the manifest."""
+    """Whether the key in `signed_by` signed `vouched.json` instead of the manifest."""
     keys: tuple[str, ...]
 
 
@@ -67,16 +72,20 @@ class IndexHead(StoredRecord):
     at: AwareDatetime
     """An upper bound on the times in the indexed records."""
     shape: str
-    """Identifies the record fields that the writer knew. A reader with different fields ignores the index."""
+    """A fingerprint of the record schema that was used to write the index.
+
+    A reader with a different schema ignores the index.
+    """
     blocks: tuple[BlockSizes, ...]
     digest: Digest
     """Digest of all bytes after this line."""
 
 
 class IndexBlock:
-    """Up to `BLOCK_ENTRIES` snapshots. The entries are parsed immediately, and the complete records on demand.
+    """A block of the catalog index that describes up to `BLOCK_ENTRIES` snapshots.
 
-    Raises ManifestInvalid if the entries cannot be parsed.
+    The summary entries are parsed immediately, and ManifestInvalid is raised if they are invalid. The complete records
+    are parsed on demand.
     """
 
     def __init__(self, sizes: BlockSizes, body: bytes | memoryview, *, subject: str) -> None:
@@ -100,7 +109,10 @@ class IndexBlock:
         return cls(sizes, entries_part + records_part, subject=subject)
 
     def snapshot(self, row: int, signature: SignatureCheck) -> Snapshot:
-        """Return the snapshot in the given row. The object is reused, so that it keeps its cached properties."""
+        """Return the snapshot in the given row.
+
+        Repeated calls return the same `Snapshot` object, so that its cached properties are not computed again.
+        """
         snapshot = self._snapshots.get(row)
         if snapshot is None or snapshot.signature != signature:
             snapshot = Snapshot(self.entries[row].summary, IndexedRecords(self, row), signature=signature)
@@ -127,7 +139,7 @@ class CatalogIndex:
 
     @cached_property
     def rows(self) -> dict[str, tuple[IndexBlock, int]]:
-        """The block and row of each snapshot, keyed by the digest of its listing."""
+        """The block and row number of each snapshot, keyed by the digest of the snapshot's folder listing."""
         return {listing: (block, row) for block in self.blocks for row, listing in enumerate(block.listings)}
 
     @property
@@ -141,7 +153,10 @@ class CatalogIndex:
 
     @classmethod
     def of(cls, head: IndexHead, body: memoryview, *, subject: str) -> CatalogIndex | None:
-        """Parse a stored index, or return None if its digest or schema does not match. Raises ManifestInvalid."""
+        """Parse a stored index, or return None if it has an incorrect digest or a different schema.
+
+        Raises ManifestInvalid if the entries cannot be parsed.
+        """
         if head.shape != _schema_fingerprint() or head.digest != _digest([body]):
             return None
         blocks = []
@@ -154,9 +169,10 @@ class CatalogIndex:
 
 
 def can_be_indexed(records: SnapshotRecords) -> bool:
-    """Return whether the index can store the records unchanged.
+    """Return whether the records can be written to the index and read back unchanged.
 
-    An edited record can contain values that strict JSON does not allow, such as NaN or an unpaired surrogate.
+    This can fail if a record was edited to contain a value that strict JSON does not allow, such as NaN or an unpaired
+    surrogate.
     """
     try:
         return SnapshotRecords.model_validate_json(records.model_dump_json(exclude_unset=True)) == records
@@ -189,9 +205,10 @@ def _damaged_index_error(subject: str) -> ManifestInvalid:
 
 @cache
 def _schema_fingerprint() -> str:
-    """Return a hash of the fields of all indexed types.
+    """Return a hash of the fields of all types that are stored in the index.
 
-    A writer drops the fields that it does not know, so its index is valid only for readers with the same fields.
+    Each release omits unknown fields when it writes the index. Another release can therefore use that index only if it
+    defines the same fields.
     """
     names = [*_schema_names(IndexEntry), *_schema_names(SnapshotRecords)]
     return hashlib.sha256("\n".join(names).encode()).hexdigest()[:16]

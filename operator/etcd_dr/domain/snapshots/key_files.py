@@ -1,7 +1,8 @@
-"""Checks that the API server's key files (EncryptionConfigurations) can decrypt a snapshot.
+"""Checks that the API server's key files (EncryptionConfigurations) can decrypt the values in a snapshot.
 
-An overwritten key file goes unnoticed until the API server restarts and can no longer read Secrets. Each node's file is
-therefore tested on values from the snapshot. Values encrypted with a KMS are not tested.
+If a key file is overwritten, the problem goes unnoticed until the API server restarts and can no longer read Secrets.
+To detect this earlier, each node's key file is tested against encrypted values from the snapshot. Values encrypted with
+a KMS are not tested.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ _KEY_FILE_FLAG = re.compile(rb"--encryption-provider-config[= ]['\"]?(/[^\s'\",]
 
 
 def is_key_file(file: CompanionFile) -> bool:
-    """Return whether the file is an EncryptionConfiguration. A typical name also counts, in case it was overwritten."""
+    """Return whether the file's content or name indicates that it is an EncryptionConfiguration.
+
+    The name is checked so that the file is still recognized if its content has been overwritten.
+    """
     return b"EncryptionConfig" in file.body[:4096] or has_key_file_name(file.name)
 
 
@@ -44,7 +48,10 @@ def key_files_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class KeyFileProblem:
-    """Key files that cannot decrypt all encrypted objects. `is_everywhere` means that no other file can either."""
+    """Describes key files that fail to decrypt some of a snapshot's encrypted objects.
+
+    `is_everywhere` is true if none of the tested key files can decrypt all of the objects.
+    """
 
     files: tuple[str, ...]
     is_everywhere: bool
@@ -55,8 +62,9 @@ class KeyFileProblem:
 def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()) -> KeyFileProblem | None:
     """Return the problem with a snapshot's key files, or None if the decryption tests found no problem.
 
-    `others` are the manifests to search for a working file, newest first. The hint must never lead to a restart of an
-    API server, whose memory may hold the only copy of the key.
+    `others` contains the manifests of other snapshots, newest first, which are searched for a working key file. The
+    advice in the result must never cause the user to restart an API server, because the only copy of the key may be in
+    that server's memory.
     """
     failing = _failing_files(trials)
     if not failing:
@@ -72,7 +80,8 @@ def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Ma
     return KeyFileProblem(
         files=tuple(trial.name for trial in failing),
         is_everywhere=working_file is None,
-        summary=f"{_display_name(first.name)} can decrypt {first.opened} of {first.tried} sampled encrypted objects, such as "
+        summary=f"{_display_name(first.name)} can decrypt {first.opened} of {first.tried} sampled encrypted objects, "
+        "such as "
         f"Secrets ({first.problem}). An API server started with this file cannot read {unreadable}{more}",
         next_step=hint(
             "Do not restart kube-apiserver until the file contains the missing key. A running API server may still "
@@ -99,9 +108,10 @@ def newest_key_file_problem(catalog: Catalog) -> KeyFileProblem | None:
 
 
 def _failing_files(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
-    """Return the best key file of each node, if that file fails to decrypt some objects.
+    """Return the test results of the key files that fail to decrypt some objects, at most one per node.
 
-    Files that an API server uses take precedence, because unused copies do not have to work.
+    On each node, only the file that decrypts the most objects is considered. If an API server is known to use some of
+    the node's files, the other files are ignored, because unused copies do not have to work.
     """
     by_origin: dict[str, list[KeyFileTrial]] = {}
     for trial in trials:

@@ -1,10 +1,13 @@
 """Determines which age keys are still needed to decrypt the stored snapshots and their companion files.
 
-Available identities are matched by public key. Identities that use a passphrase or a plugin may not reveal theirs, so a
-key is then reported as unknown instead of missing. If there are no identities, as in the operator, the current key is
-assumed to match the configured recipients, or else the newest snapshot.
+The available age identities (private keys) are matched to snapshots by their public keys. If an identity uses a
+passphrase or a plugin, its public key may be unknown. In that case, a required key is reported as unknown instead of
+missing.
 
-`snapshot list` uses this module, so its imports must stay light.
+If no identities are available, as in the operator, the user is assumed to have the key for the configured recipients.
+If no recipients are configured either, the user is assumed to have the key for the newest snapshot.
+
+Avoid slow imports in this module, because `snapshot list` loads it.
 """
 
 from __future__ import annotations
@@ -22,7 +25,10 @@ from etcd_dr.hints import ShellCommand, hint
 
 @dataclass(frozen=True, slots=True)
 class AvailableKeys:
-    """The public keys of the available identities. `opaque_identities` are files whose public key is unknown."""
+    """The public keys of the available age identities.
+
+    `opaque_identities` lists the identity files whose public key cannot be determined.
+    """
 
     recipients: frozenset[str] = frozenset()
     opaque_identities: tuple[str, ...] = ()
@@ -83,16 +89,21 @@ class NeededKey:
 
 
 def derive_recipients(keys: AvailableKeys, snapshot: Snapshot | None) -> tuple[str, ...]:
-    """Return the recipients for the snapshots that a recovery takes if none is configured.
+    """Choose the age recipients for snapshots taken during a recovery when no recipients are configured.
 
-    The user's own keys take precedence, because a forged manifest could list an attacker's key.
+    The user's own public keys are preferred over the recipients in the snapshot's manifest, because a forged manifest
+    could list an attacker's key.
     """
     stored = recipients_of(snapshot.manifest.stages) if snapshot is not None else frozenset()
     return tuple(sorted((keys.recipients & stored) or keys.recipients or stored))
 
 
 def unavailable_next_recipients(snapshots: Sequence[Snapshot], keys: AvailableKeys) -> frozenset[str]:
-    """Return the configured recipients if they have changed and match no available key, otherwise an empty set."""
+    """Return the newly configured age recipients if no private key is available for any of them.
+
+    Returns an empty set if a matching key may be available, or if the newest snapshot already uses one of these
+    recipients.
+    """
     newest = recipients_of(snapshots[-1].manifest.stages) if snapshots else frozenset()
     if not keys.recipients or keys.opaque_identities:
         return frozenset()
@@ -102,9 +113,10 @@ def unavailable_next_recipients(snapshots: Sequence[Snapshot], keys: AvailableKe
 def needed_keys(
     snapshots: Sequence[Snapshot], keys: AvailableKeys = NO_KEYS, *, in_use: frozenset[str] | None = None
 ) -> tuple[NeededKey, ...]:
-    """Return the additional keys needed to decrypt all snapshots, starting with the key that decrypts the most.
+    """Return the additional private keys that are needed to decrypt all snapshots.
 
-    `snapshots` are ordered oldest first. If no identity is available, the keys for `in_use` are assumed to exist.
+    The key that decrypts the most snapshots comes first. `snapshots` must be ordered oldest first. If no age identity
+    is available, the user is assumed to have the private keys for the recipients in `in_use`.
     """
     if in_use is None:
         newest = next((snapshot.recipient_sets for snapshot in reversed(snapshots) if snapshot.recipient_sets), ())

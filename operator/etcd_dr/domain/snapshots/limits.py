@@ -13,8 +13,8 @@ _GIB = 1 << 30
 class SnapshotLimits:
     """The limits for taking one snapshot. Deadlines are in seconds.
 
-    The deadlines of long calls scale with the database size, because fixed timeouts break the backups of large clusters
-    (k3s #11122).
+    The deadlines of long-running calls grow with the database size, because fixed timeouts cause backups of large
+    clusters to fail (k3s #11122).
     """
 
     call_deadline: float = 5.0
@@ -36,7 +36,10 @@ class SnapshotLimits:
     """Whether the manifest of an encrypted snapshot may list the largest namespaces and key prefixes."""
 
     def with_copy_hashing(self, *, is_enabled: bool) -> SnapshotLimits:
-        """Return limits that hash at most one member, for platforms where each hash requires a database download."""
+        """Return a copy of these limits for platforms where hashing a member requires downloading its database.
+
+        With the new limits, at most one member is hashed.
+        """
         return replace(self, hash_live_members=self.hash_live_members and is_enabled, hashed_by="copy", witness_count=1)
 
     def stream_deadline(self, database_bytes: int) -> float:
@@ -45,7 +48,10 @@ class SnapshotLimits:
         return 300.0 * (1 + math.ceil(database_bytes / _GIB))
 
     def hash_deadline(self, database_bytes: int) -> float:
-        """Return the timeout in seconds for one HashKV call, which takes 1-4 s per GiB, or 13 s on a busy machine."""
+        """Return the timeout in seconds for one HashKV call.
+
+        The call typically takes 1-4 s per GiB, but can take 13 s per GiB on a busy machine.
+        """
         if self.hashed_by == "copy":
             return self.stream_deadline(database_bytes)
         return 15.0 + 30.0 * database_bytes / _GIB

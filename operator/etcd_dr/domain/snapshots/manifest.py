@@ -1,4 +1,6 @@
-"""The snapshot manifest. It is written once, after all other objects, and commits the snapshot.
+"""The manifest, which contains the metadata of a snapshot.
+
+The manifest is written once, after all other objects of the snapshot. Its presence marks the snapshot as committed.
 
 IDs are lowercase hexadecimal strings, because JSON numbers lose precision above 2^53. Times are in UTC, and sizes are
 in bytes. A manifest never contains private keys.
@@ -26,7 +28,10 @@ MAX_MANIFEST_BYTES = 1 << 20  # A typical manifest has a few KB. Larger objects 
 SAFETY_LABEL = "recovery.safety"
 """The label of a snapshot that a recovery took to preserve the state that it was about to replace."""
 NO_TRAILER = "no-trailer"
-"""The stage name for a database without etcd's checksum trailer. The reader must append the SHA-256."""
+"""The stage name that marks a database as stored without etcd's checksum trailer.
+
+Code that reads such a database must append the SHA-256 checksum.
+"""
 _PLUGIN_RECIPIENT = re.compile(r"age1([a-z0-9+._-]+)1[ac-hj-np-z02-9]+", re.IGNORECASE)
 """Matches `age1<plugin>1<data>`. Bech32 data never contains a `1`, so the last `1` ends the plugin name."""
 _MAX_SINGLE_MATCH_AGE = timedelta(days=7)
@@ -155,7 +160,7 @@ class KeyFileTrial(StoredRecord):
     """The result of testing an API server key file against a sample of the snapshot's encrypted values."""
 
     name: str
-    """The file's name in the format for companion files, even if the file is not stored."""
+    """The file's name in the form `<origin>/<path>`, even if the file is not stored as a companion file."""
     tried: NonNegativeInt
     opened: NonNegativeInt
     problem: str = ""
@@ -177,10 +182,10 @@ class TopologyMember(StoredRecord):
 
 
 def membership_options(topology: Sequence[TopologyMember], token: str) -> dict[str, tuple[str, ...]]:
-    """Map each voting member's name to the `snapshot restore` options that restore it into a common cluster.
+    """Map each voting member's name to the `snapshot restore` options for that member.
 
-    Without these options, each member would form a separate cluster. `token` distinguishes the new cluster from the old
-    one.
+    The options make the restored members form one cluster. Without them, each member would form a separate cluster.
+    `token` distinguishes the new cluster from the old one.
     """
     voters = [member for member in topology if not member.is_learner and member.name and member.peer_urls]
     voters.sort(key=lambda member: member.name)
@@ -208,7 +213,10 @@ def have_no_member_in_common(members: Iterable[TopologyMember], other_members: I
 
 
 def member_identifiers(topology: Iterable[TopologyMember]) -> Iterator[tuple[str, str]]:
-    """Yield the IDs, names and peer URLs of the members. A recovery changes some of them, but never all."""
+    """Yield the IDs, names and peer URLs of the members.
+
+    A recovery never changes all of these identifiers, so they can be used to recognize the cluster afterward.
+    """
     for member in topology:
         yield "id", member.id
         if member.name:
@@ -317,7 +325,10 @@ class Manifest(StoredRecord):
     duration_seconds: float
     source: SourceFacts
     topology: Annotated[tuple[TopologyMember, ...], AfterValidator(share_if_equal)]
-    """The Raft members at the time of the snapshot. This list lets a recovery work with only the store."""
+    """The Raft members at the time of the snapshot.
+
+    A recovery uses this list if the store is its only source of information.
+    """
     database: DatabaseFacts
     plain_digest: Digest
     """SHA-256 of the uncompressed, unencrypted snapshot file, including its trailer."""
@@ -347,15 +358,20 @@ class Manifest(StoredRecord):
     """Whether a user confirmed that this data belongs to the cluster, with `--accept-new-cluster-id` or by running a
     recovery."""
     previous: tuple[EarlierSnapshot, ...] = ()
-    """The earlier signed snapshots that no other manifest lists yet, usually one. This chain reveals a deleted
-    snapshot."""
+    """The earlier signed snapshots that no other manifest lists yet, usually just one.
+
+    These references make it possible to detect that a snapshot was deleted.
+    """
     changes: ComparedChanges | None = None
     """The result of comparing the change log with this snapshot, or None if this process recorded no change log."""
     usage: StoredUsage | None = Field(default=None, exclude_if=lambda value: value is None)
     """The database usage by key prefix, or None if an earlier release took the snapshot."""
     proofs_at_commit: Mapping[str, dict[str, Any]] = Field(default_factory=dict)
-    """The verification results that were written before the manifest, by object name, so that a listing does not have
-    to read those objects. Each result is parsed only when it is used, because other releases can have other levels."""
+    """Copies of the verification results that were written before the manifest, keyed by object name.
+
+    They allow snapshots to be listed without reading those objects. Each result is parsed only when it is used, because
+    other releases may define different verification levels.
+    """
 
     @property
     def snapshot_id(self) -> SnapshotId:
@@ -372,12 +388,14 @@ class Manifest(StoredRecord):
     def belongs_to(self, members: Collection[int], *, raft_index: int, at: datetime) -> bool:
         """Return whether the snapshot belongs to the cluster that currently has the given member IDs.
 
-        Two matching IDs are conclusive, because the ID of a joining member depends on the time. The first member's ID
-        depends on its address, so an unrelated cluster can have the same ID. A single match therefore also requires a
-        recent snapshot and a Raft index that is at least the snapshot's revision.
+        Two matching IDs are sufficient, because the ID of an added member depends on when it joined. One match is not
+        sufficient, because the first member's ID is derived from its address, which an unrelated cluster could also
+        use. If only one ID matches, the snapshot must also be recent, and the cluster's Raft index must be at least the
+        snapshot's revision.
 
-        After a revision bump, that test fails and the user must confirm. Comparing Raft indexes instead would be
-        unsafe, because any cluster soon overtakes the short log of a restored one.
+        The Raft index check fails after a revision bump, so the user must then confirm the cluster's identity.
+        Comparing against the snapshot's Raft index instead would be unsafe, because a restored cluster has such a low
+        index that any other cluster would soon exceed it.
         """
         common = {member.id for member in self.topology} & set(map(format_etcd_id, members))
         if len(common) != 1:

@@ -1,12 +1,15 @@
 """Detects mass deletions by comparing counts of live keys.
 
-- Only a sudden drop is reported. It must reach both a percentage and a minimum number of keys within a time window.
-- Kubernetes Events expire in large batches, so they are excluded. A snapshot without an Event count is never compared.
-- Counts are compared only within one history. A different cluster ID, a lower term or revision, or a revision bump
-  starts a new history. Compaction does not affect live keys.
-- After a restart, the first count is compared with the newest verified snapshot. Without permission to count keys, only
-  snapshots are compared.
-- A mass deletion is recorded as a pin in the store, so every process can see it. Removing the pin acknowledges it.
+- Only a sudden drop in the key count is reported. The drop must reach both a minimum percentage and a minimum number of
+  keys within a time window.
+- Kubernetes Events are excluded from the counts, because they expire in large batches. A snapshot is ignored if its
+  Events were not counted.
+- Two counts are compared only if they belong to the same cluster history. A different cluster ID, a lower term or
+  revision, or a revision bump indicates a new history. Compaction does not affect live keys.
+- After the operator restarts, its first count is compared with the count in the newest verified snapshot. If the
+  operator has no permission to count keys, it only compares snapshots with each other.
+- A mass deletion is recorded by pinning a snapshot in the store, so that every process can see it. The user
+  acknowledges the deletion by removing the pin.
 """
 
 from __future__ import annotations
@@ -32,8 +35,9 @@ _MAX_SNAPSHOT_AGE = timedelta(days=1)  # A drop since an older snapshot may have
 class MassDeletionThresholds:
     """The thresholds for mass-deletion detection.
 
-    At least `fall_percent` of the keys, and at least `min_keys`, must disappear in the period `within`. The deletion is
-    reported for the duration `hold`, or until its pin is removed.
+    A drop is a mass deletion if at least `fall_percent` percent of the keys and at least `min_keys` keys disappear
+    within a time window. `within` is the length of that window. `hold` is how long the deletion is reported, unless the
+    user acknowledges it earlier.
     """
 
     fall_percent: float = 30.0
@@ -73,9 +77,10 @@ class KeyReading:
 
 
 def add_reading(readings: Sequence[KeyReading], newest: KeyReading, *, within: timedelta) -> tuple[KeyReading, ...]:
-    """Add `newest` to a sliding window of readings, and return the window oldest first.
+    """Add `newest` to a sliding window of readings, and return the readings in chronological order.
 
-    Only readings with more keys than all later readings are kept, so the first reading is the window's maximum.
+    A reading is dropped if a later reading has at least as many keys, so the first reading always has the highest key
+    count.
     """
     if readings and (is_another_history(readings[-1], newest) or readings[-1].event_prefixes != newest.event_prefixes):
         return (newest,)
@@ -129,9 +134,10 @@ def drop_between_snapshots(catalog: Catalog, thresholds: MassDeletionThresholds)
 def last_snapshot_before_drop(
     catalog: Catalog, drop: KeyCountDrop, thresholds: MassDeletionThresholds
 ) -> Snapshot | None:
-    """Return the newest verified snapshot that still contains the deleted keys.
+    """Return the newest verified snapshot that still contains the keys lost in a mass deletion.
 
-    Falls back to the newest verified snapshot taken before the drop was detected, or None if there is none.
+    If there is no such snapshot, returns the newest verified snapshot taken before the deletion was detected. Returns
+    None if that does not exist either.
     """
     verified = [
         snapshot for snapshot in reversed(catalog.snapshots) if snapshot.is_verified and snapshot.taken_at <= drop.at
@@ -157,7 +163,10 @@ def is_drop_recorded(catalog: Catalog, drop: KeyCountDrop) -> bool:
 
 
 def undo_command(namespace: str = "", *, prefix: str = "") -> str:
-    """Return the command that previews restoring deleted objects, or an empty string for an invalid namespace."""
+    """Return the command that previews a restore of deleted objects.
+
+    Returns an empty string if `namespace` is not a valid namespace name.
+    """
     cluster = f" --etcd-prefix {shlex.quote(prefix)}" if prefix else ""
     if not namespace:
         return f"etcd-dr objects list --deleted{cluster}"
@@ -217,10 +226,11 @@ def is_another_history(earlier: KeyReading, later: KeyReading) -> bool:
 
 
 def _is_bumped(reading: KeyReading, revision: int, *, applied_index: int | None, elapsed: timedelta) -> bool:
-    """Return whether the revision has grown by far more than the Raft log, which indicates a revision bump.
+    """Return whether a restore appears to have bumped the revision.
 
-    The reading's index comes from the previous health check, so half of the minimum bump is allowed for later writes.
-    If the index is unknown, a large jump in a short time counts as a bump.
+    A bump makes the revision grow far more than the Raft index. The reading's index comes from the previous health
+    check and misses later writes, so a difference of less than half of `MIN_BUMP` is tolerated. If the index is
+    unknown, a large increase of the revision in a short time counts as a bump.
     """
     revisions = reading.revision - revision
     if reading.applied_index is None:

@@ -82,7 +82,10 @@ class ObservedMember:
         return self.status is not None and self.status.via_proxy
 
     def as_proxy(self) -> ObservedMember:
-        """Return a copy without the member's identity, which does not apply to the next request through a proxy."""
+        """Return a copy of this result that is marked as a proxy and has no member identity.
+
+        The identity is removed because a proxy may forward the next request to a different member.
+        """
         status = replace(self.status, member_id=0, is_learner=False, via_proxy=True) if self.status else None
         return replace(self, status=status, member=None)
 
@@ -229,11 +232,12 @@ def _progress(observed: ObservedMember) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Witnesses:
-    """The members to query for HashKV, in order, until `wanted` of them have returned a usable hash.
+    """The members whose HashKV results are used to verify a snapshot.
 
-    `last_resort` is the leader, which is queried only if the others are not sufficient. For a large database, the
-    leader is in `skipped_leader` instead, because hashing would block writes for seconds. `needs_another` means that
-    the verification requires a hash from a member other than the source.
+    The members are queried in order until the number of usable hashes reaches `wanted`. `last_resort` is the leader,
+    which is queried only if the other members return too few hashes. If the database is large, the leader is listed in
+    `skipped_leader` and is not queried, because hashing would block writes for seconds. `needs_another` is true if a
+    hash must come from a member other than the snapshot's source.
     """
 
     in_order: tuple[ObservedMember, ...]
@@ -253,10 +257,13 @@ def choose_witnesses(
     wanted: int,
     by_copy: bool = False,
 ) -> Witnesses:
-    """Choose the members to verify a snapshot against. `source_id` is None if the source member is unknown.
+    """Choose the members to verify a snapshot against.
 
-    With `by_copy`, each hash is computed from a second snapshot. Another copy from the source would add no evidence, so
-    the source and members with an unknown ID (0) are excluded.
+    `source_id` identifies the member that served the snapshot, or is None if that member is unknown.
+
+    If `by_copy` is true, each member's hash is computed by taking a snapshot from that member. In that case, the source
+    member and members with an unknown ID (0) are excluded, because a second snapshot from the same member would not be
+    an independent check.
     """
     voters = _distinct_voters(members, cluster_id)
     if by_copy:

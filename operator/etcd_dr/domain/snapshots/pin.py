@@ -19,10 +19,10 @@ def is_namespace(name: object) -> bool:
 
 
 def sanitize_namespaces(value: Any) -> tuple[str, ...]:
-    """Return the first few valid namespace names in an untrusted value.
+    """Return the first few valid namespace names from an untrusted list.
 
-    Invalid names are dropped instead of rejected, so that a tampered record can neither inject a command nor hide a
-    mass deletion.
+    Invalid names are dropped, because they could inject a shell command. They do not cause an error, because an
+    attacker could then hide a mass deletion by making its record invalid.
     """
     return tuple(filter(is_namespace, value))[:_MAX_NAMESPACES] if isinstance(value, list | tuple) else ()
 

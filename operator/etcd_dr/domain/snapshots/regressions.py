@@ -22,10 +22,10 @@ _DIGITS = re.compile(r"\d+")  # The names of kubelet certificates contain a date
 
 
 def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
-    """Report regressions in the newest snapshot that would otherwise be noticed only during a recovery.
+    """Report regressions in the newest snapshot, so that they are noticed before a recovery is needed.
 
-    To keep the check fast, the only baseline is the oldest verified snapshot of the last 30 days. Imports are skipped
-    because they lack most of the metadata. `snapshots` are ordered oldest first.
+    To keep the check fast, the newest snapshot is compared only with the oldest verified snapshot of the last 30 days.
+    Imported snapshots are skipped because they lack most of the metadata. `snapshots` must be ordered oldest first.
     """
     newest = next(filter(_is_comparable, reversed(snapshots)), None)
     if newest is None:
@@ -52,7 +52,8 @@ def _check_alarms(newest: Manifest) -> Iterator[BackupEvaluation]:
     if kinds:
         yield BackupEvaluation(
             Severity.WARNING if "CORRUPT" in kinds else Severity.INFO,
-            f"the newest snapshot contains the {' and '.join(kinds)} {singular_or_plural(len(kinds), 'alarm', 'alarms')}. If "
+            f"the newest snapshot contains the {' and '.join(kinds)} "
+            f"{singular_or_plural(len(kinds), 'alarm', 'alarms')}. If "
             "you restore this snapshot manually, the cluster will reject writes",
             hint(
                 "`etcd-dr recover run` clears alarms automatically. After a manual restore, fix the cause, then "
@@ -80,7 +81,10 @@ def _check_reset(snapshots: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
 
 
 def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[BackupEvaluation]:
-    """Report companion files that are no longer backed up. Node names are ignored, because nodes can be replaced."""
+    """Report control-plane files that were backed up earlier but are missing from the newest snapshot.
+
+    The comparison ignores node names, because nodes can be replaced.
+    """
     if _companion_names(recent[0].manifest) <= _companion_names(newest.manifest):
         return
     before = _companions_by_path(recent[0].manifest)

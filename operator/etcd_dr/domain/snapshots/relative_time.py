@@ -108,7 +108,10 @@ def _parse_zone(text: str | None) -> tzinfo | None:
 
 
 def _parse_day(text: str, today: date, *, is_past: Callable[[date], bool]) -> tuple[date | None, bool]:
-    """Return the date, or None if the text is not recognized, and whether the text specified it unambiguously."""
+    """Parse a date, and return it together with a flag that is true if the text was unambiguous.
+
+    The date is None if the text is not recognized.
+    """
     if text in _DAYS_AGO:
         return today - timedelta(days=_DAYS_AGO[text]), True
     if ago := re.fullmatch(r"(\d{1,5}) days? ago", text):

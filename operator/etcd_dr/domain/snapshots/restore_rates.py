@@ -48,7 +48,10 @@ class RestoreRates:
         return transfer_seconds + plain_bytes / self.verify_bytes_per_second
 
     def build_seconds(self, *, plain_bytes: int) -> float:
-        """Estimate the time to build the data directories. All members share one restore."""
+        """Estimate the number of seconds needed to build the members' data directories.
+
+        The estimate does not depend on the number of members, because the snapshot is restored only once.
+        """
         return self.restore_seconds_per_gigabyte * plain_bytes / 1e9
 
     def serve_seconds(self, *, keys: int | None) -> float:

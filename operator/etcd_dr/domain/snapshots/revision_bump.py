@@ -1,20 +1,23 @@
-"""Computes the revision bump for a restore, and distinguishes written revisions from skipped ones.
+"""Computes the revision bump for a restore, and detects the revisions that earlier bumps skipped.
 
-If a restore reuses revisions, existing watches silently miss writes (etcd-io/etcd#16028). The new revision must
-therefore exceed every revision ever issued. The estimate extrapolates from the last snapshot at ten times the highest
-observed write rate, and adds one million. It grows with time, so it also exceeds the bump of an earlier recovery that
-left no trace.
+If a restored cluster reuses revision numbers, existing watches silently miss writes (etcd-io/etcd#16028). The new
+revision must therefore exceed every revision that the cluster has ever issued. It is estimated by extrapolating from
+the last snapshot at ten times the highest observed write rate, and adding one million. Because this estimate grows with
+time, it also exceeds the bump of any earlier recovery that was not recorded.
 
-Every written revision needs a Raft entry, and a restore starts a new log with one entry per member (`updateCIndex` in
-etcdutl's snapshot/v3_snapshot.go). A database with N entries has therefore written at most its last N revisions.
-Cluster IDs are less reliable, because Talos preserves them and etcd derives the same ID from the same token and URLs.
+Earlier bumps are detected from the number of Raft entries. Every written revision needs an entry, and a restore starts
+a new log with one entry per member (`updateCIndex` in etcdutl's snapshot/v3_snapshot.go). If a log has N entries, it
+can therefore have written at most the last N revisions. The cluster ID is a less reliable sign of a restore, because
+Talos preserves the ID and etcd derives the same ID from the same token and URLs.
 
-Manifests from before 2026-12 do not record N. For those, a jump counts as a bump if the database is compacted past it
-and has since written less than one minute's worth of revisions at the implied rate. A burst of a million writes
-followed by an idle period looks the same. All other jumps count as writes, because too large a bump is cheap, while too
-small a bump hides changes.
+Manifests from before 2026-12 do not record the number of entries. For these manifests, a jump in the revision counts as
+a bump if the database is compacted past the jump and few revisions were written afterward (less than one minute of
+writes at the rate that the jump implies). A burst of a million writes followed by an idle period is mistaken for a
+bump. All other jumps count as writes, because an excessive bump does little harm, whereas an insufficient bump hides
+changes from watches.
 
-A manual restore often has no bump. Two histories then share revision numbers, and the user must choose between them.
+A manual restore often does not bump the revision. The histories before and after such a restore use the same revision
+numbers, so the user must choose between them.
 """
 
 from __future__ import annotations
@@ -34,12 +37,15 @@ SAFETY_FACTOR = 10
 _MIN_WRITE_RATE = 100.0
 """The minimum assumed write rate in revisions per second, because snapshots may not reflect peak load."""
 _BUSY_WRITE_RATE = 1000.0
-"""The write rate assumed for a cluster with a long Raft log and no measured rate.
+"""The write rate to assume if a cluster has a long Raft log and its actual rate is unknown.
 
-Few clusters reach this rate multiplied by the safety factor, even at peak load.
+This rate is multiplied by `SAFETY_FACTOR`. Few clusters reach the resulting rate, even at peak load.
 """
 _MAX_WRITE_RATE = 100_000.0
-"""A write rate that etcd cannot reach. A higher value indicates bad data, such as imports from two clusters."""
+"""An upper bound on the write rate, which is higher than etcd can achieve.
+
+A measured rate above this bound indicates bad data, such as snapshots imported from two different clusters.
+"""
 _MIN_SAMPLE_SECONDS = 60.0
 _MIN_SLACK = 100
 _MAX_ESTIMATE = (1 << 62) - 1
@@ -77,8 +83,8 @@ def _unseen_revisions(snapshots: Sequence[Snapshot], *, until: datetime) -> int:
 def highest_logged(revisions: Iterable[int], *, snapshots: Sequence[Snapshot], until: datetime) -> int | None:
     """Return the highest plausible revision from the change log, or None if there is none.
 
-    Segment names are not authenticated, and the result determines the revision bump. Revisions that the cluster cannot
-    have reached are therefore ignored.
+    Revisions that the cluster cannot have reached are ignored. The revisions come from unauthenticated file names, and
+    a forged name must not be able to cause an arbitrarily large revision bump.
     """
     if not snapshots:
         return None
@@ -88,7 +94,11 @@ def highest_logged(revisions: Iterable[int], *, snapshots: Sequence[Snapshot], u
 
 
 def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
-    """Return the highest write rate within one history, or None if it is unknown. `snapshots` are oldest first."""
+    """Return the highest write rate between consecutive snapshots, or None if it cannot be measured.
+
+    Two snapshots are not compared if the cluster was restored or replaced between them. `snapshots` must be ordered
+    oldest first.
+    """
     rates = [
         (revision_of(newer) - revision_of(older)) / _seconds_between(older, newer)
         for older, newer in itertools.pairwise(snapshots)
@@ -128,7 +138,10 @@ def _seconds_between(older: Snapshot, newer: Snapshot) -> float:
 
 
 class WrittenRevisions(NamedTuple):
-    """The range of revisions (`after`, `up_to`] that one Raft log may have written."""
+    """The range of revisions that may have been written since a cluster was created or last restored.
+
+    `after` is the exclusive lower bound, and `up_to` is the inclusive upper bound.
+    """
 
     after: int
     up_to: int
@@ -150,20 +163,21 @@ def written_ranges(snapshots: Sequence[Snapshot]) -> Iterator[WrittenRevisions]:
 
 @dataclass(frozen=True, slots=True)
 class RevisionHistory:
-    """The snapshots that share one Raft log, oldest first, and the revisions that the log wrote."""
+    """A period in which a cluster was not restored, with its snapshots (oldest first) and revision range."""
 
     snapshots: tuple[Snapshot, ...]
     written: WrittenRevisions
 
     def excludes(self, snapshot: Snapshot, revision: int) -> bool:
-        """Return whether the state at `revision`, based on `snapshot`, belongs to a different, diverged history."""
+        """Return whether restoring `revision` from `snapshot` would give a state from a different history."""
         return revision > self.written.after and snapshot not in self.snapshots and not snapshot.summary.is_imported
 
 
 def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[RevisionHistory]:
-    """Return the histories that wrote a revision, oldest first. A restore without a bump can result in several.
+    """Return the cluster histories that contain `revision`, oldest first.
 
-    `logged` maps a snapshot ID to the last revision of the change log that follows it. Manual imports are ignored.
+    There can be several if the cluster was restored without a revision bump. `logged` maps a snapshot ID to the last
+    revision in the change log that follows the snapshot. Manually imported snapshots are ignored.
     """
     histories: list[RevisionHistory] = []
     for snapshot, written in zip(snapshots, written_ranges(snapshots), strict=True):
@@ -184,7 +198,10 @@ def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapp
 
 
 def _share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
-    """Return whether two snapshots share a Raft log, even if one has no cluster ID, as on Talos."""
+    """Return whether two snapshots come from the same cluster, with no restore between them.
+
+    The check also works for snapshots that have no cluster ID, such as those taken through Talos.
+    """
     ids = {snapshot.summary.cluster_id for snapshot in (older, newer)} - {None}
     older_index = older.summary.consistent_index
     newer_index = newer.summary.consistent_index
@@ -194,9 +211,11 @@ def _share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
 
 
 def _restored_from(written: WrittenRevisions, histories: Iterable[RevisionHistory]) -> int:
-    """Return the revision at which a history starts, using the snapshot that it was restored from if that exists.
+    """Return the revision at which a cluster history starts.
 
-    The match is approximate, because Raft entries for members, leases and compactions create no revision.
+    If the snapshot that the cluster was restored from can be found, its revision is returned. That revision only has to
+    be close to the estimate in `written`, which is imprecise because Raft entries for members, leases and compactions
+    do not create revisions.
     """
     slack = _MIN_SLACK + (written.up_to - written.after) // 10
     revisions = (revision_of(snapshot) for history in histories for snapshot in history.snapshots)

@@ -34,12 +34,18 @@ _INITIAL_RETRY_DELAY = timedelta(minutes=1)
 _MAX_RETRY_DELAY = timedelta(minutes=15)
 _NEVER = datetime.min.replace(tzinfo=UTC)
 _REVERIFICATION_PERIOD = timedelta(hours=20)
-"""The period is shorter than a day, so that a daily run that starts slightly early still has snapshots to verify."""
+"""The period in which a configured fraction of the snapshots is verified again.
+
+It is shorter than a day, so that a daily run that starts slightly early still has snapshots to verify.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class CronSchedule:
-    """A five-field cron schedule in a time zone. Each run is delayed by up to `jitter`, seeded with `name`."""
+    """A five-field cron schedule in a time zone.
+
+    Each run is delayed by a pseudorandom time of up to `jitter`. `name` is used to seed the delay.
+    """
 
     fields: str
     time_zone: str
@@ -84,9 +90,10 @@ class DueRun:
 
 
 def next_run(schedule: CronSchedule, *, newest_taken_at: datetime | None, now: datetime) -> DueRun:
-    """Return the overdue run, or else the next run. `newest_taken_at` is None if there is no snapshot.
+    """Return the scheduled run that is overdue, or the next scheduled run if none is overdue.
 
-    A snapshot dated in the future would fulfill every slot until that date, so callers must exclude such snapshots (see
+    `newest_taken_at` is the time of the newest snapshot, or None if there is no snapshot. Callers must ignore snapshots
+    that are dated in the future, because such a snapshot would suppress every run until that date (see
     `Catalog.last_taken_at`).
     """
     last_slot = schedule.last_at_or_before(now)
@@ -101,7 +108,7 @@ def retry_delay(*, failures: int, gap: timedelta) -> timedelta:
 
 
 def drill_is_due(catalog: Catalog, schedule: CronSchedule, *, now: datetime) -> bool:
-    """Return whether a drill is due. Failed drills count as runs."""
+    """Return whether a scheduled drill is due. A failed drill also satisfies the schedule."""
     due_from = schedule.start_of(schedule.last_at_or_before(now))
     drill_times = [drill.at for _, drill in catalog.drills if not is_in_future(drill.at, now=now)]
     return not drill_times or drill_times[0] < due_from <= now
@@ -110,8 +117,9 @@ def drill_is_due(catalog: Catalog, schedule: CronSchedule, *, now: datetime) -> 
 def choose_for_reverification(snapshots: Iterable[Snapshot], *, fraction: float, now: datetime) -> tuple[Snapshot, ...]:
     """Return the undamaged snapshots to verify again, least recently verified first.
 
-    `fraction` (0 to 1) is the share of snapshots to verify per period. A second run in the same period gets only the
-    remainder, so that restarts and other replicas do not end up reading the entire store.
+    `fraction` (0 to 1) is the fraction of all snapshots to verify in each period. Snapshots that were already verified
+    again in the current period count toward this limit, so that restarts and additional replicas do not cause the
+    entire store to be read.
     """
     undamaged = [snapshot for snapshot in snapshots if not snapshot.is_damaged]
     share = math.ceil(len(undamaged) * fraction)

@@ -1,8 +1,8 @@
 """Selects a snapshot by ID, ID prefix, `latest`, `latest-verified`, time or revision.
 
-- If nothing matches, the error lists the closest snapshots. They are never used as a substitute.
-- A time or revision selects the newest state at or before it. A revision that exists in several histories also requires
-  a time.
+- If no snapshot matches, the error lists the closest snapshots, but none of them is selected automatically.
+- A time or revision selects the newest state at or before that point. If a revision number was reused after a restore,
+  the user must also specify a time.
 - After an unresolved `ClusterReset`, `latest-verified` selects the last snapshot from before the reset. The other
   selectors are not affected.
 - If trusted signers are configured, an unsigned snapshot can be selected only by ID. It can be shown, pinned or
@@ -77,7 +77,10 @@ class AtTime:
 
 @dataclass(frozen=True, slots=True)
 class AtRevision:
-    """Selects the newest state at or below a revision. The time `by` chooses between histories that share it."""
+    """Selects the newest state at or below a revision.
+
+    If the revision number was reused after a restore, the time in `by` determines which occurrence is selected.
+    """
 
     revision: int
     by: datetime | None = None
@@ -165,10 +168,10 @@ def parse_time_selector(text: str, *, now: datetime | None = None) -> AtTime:
 
 
 def _parse_date_output(text: str) -> AtTime | None:
-    """Parse the output of `date`, or return None.
+    """Parse the output of the `date` command, or return None if the text is not recognized.
 
-    Unknown words are rejected because they may change the meaning, as in `2 days before 2026-08-20`. A Unix timestamp
-    needs an `@` prefix to distinguish it from a revision.
+    Text with unknown words is rejected because those words may change the meaning, as in `2 days before 2026-08-20`. A
+    Unix timestamp needs an `@` prefix to distinguish it from a revision.
     """
     known = {
         *ZONE_OFFSET_HOURS,
@@ -200,11 +203,12 @@ def select(
 ) -> SnapshotSelection:
     """Return the snapshot that matches the selector.
 
-    If `uses_content` is false, an ID can also select an unsigned snapshot. If `has_options` is false, hints omit
-    `--trust-unsigned`, which a request to the operator cannot use.
+    If `uses_content` is false, an unsigned snapshot can also be selected by its ID. If `has_options` is false, error
+    hints do not suggest `--trust-unsigned`. This is intended for requests to the operator, which cannot use that
+    option.
 
-    Raises SnapshotNotFound, SnapshotAmbiguous or SnapshotNotVouched. If an ID refers to an unreadable manifest, raises
-    ManifestInvalid, ManifestVersionUnknown or StoreError.
+    Raises SnapshotNotFound, SnapshotAmbiguous or SnapshotNotVouched if no snapshot can be selected. If an ID refers to
+    an unreadable manifest, raises ManifestInvalid, ManifestVersionUnknown or StoreError.
     """
     if not catalog.snapshots and catalog.unsigned and not isinstance(selector, ById):
         raise _not_found(catalog, *describe_all_unsigned(catalog))
@@ -479,11 +483,11 @@ def find_unique_history(
     logged: Mapping[str, int] = MappingProxyType({}),
     revision_time: Callable[[Sequence[Snapshot]], datetime | None] = lambda _: None,
 ) -> RevisionHistory | None:
-    """Return the history that contains the revision, or None if there is none.
+    """Return the cluster history that contains the revision, or None if no history contains it.
 
-    Raises RevisionAmbiguous if there are several, so that an abandoned history is never restored silently. See
-    `histories_with` for `logged`. Given the snapshots of a history, `revision_time` returns when its change log reached
-    the revision.
+    Raises RevisionAmbiguous if several histories contain the revision, so that an abandoned history is never restored
+    by accident. `logged` is described in `histories_with`. `revision_time` receives the snapshots of a history and
+    returns the time at which that history reached the revision, according to the change log.
     """
     histories = histories_with(revision, catalog.snapshots, logged=logged)
     if len(histories) < 2:

@@ -15,12 +15,14 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def evaluate_signatures(catalog: Catalog) -> tuple[BackupEvaluation, ...]:
-    """Return the problems with snapshot signatures, most severe first. This requires configured trusted signers.
+    """Return the problems with snapshot signatures, most severe first.
 
-    An unsigned snapshot from before signing was enabled is only informational. A later one indicates a misconfiguration
-    or an attack. It is never selected automatically, but the user must know that it exists.
+    Signatures are evaluated only if trusted signers are configured. If an unsigned snapshot was taken before signing
+    was enabled, the finding is informational. If it was taken later, it indicates a misconfiguration or an attack, so
+    it is reported even though it is never selected automatically.
 
-    Hints suggest bulk signing only for snapshots that predate signing, and deletion only if no data remains.
+    Hints suggest signing snapshots in bulk only if they were taken before signing was enabled. They suggest deleting a
+    snapshot only if its data no longer exists.
     """
     evaluations = [*_check_vanished(catalog), *_check_rejected_signatures(catalog), *_check_unsigned(catalog)]
     return tuple(sorted(evaluations, key=lambda evaluation: -evaluation.severity.rank))
@@ -62,7 +64,8 @@ def _check_unsigned(catalog: Catalog) -> Iterator[BackupEvaluation]:
     if new:
         yield BackupEvaluation(
             Severity.WARNING,
-            f"{format_count(len(new), 'unsigned snapshot')} {singular_or_plural(len(new), 'was', 'were')} stored {when}. Either one "
+            f"{format_count(len(new), 'unsigned snapshot')} {singular_or_plural(len(new), 'was', 'were')} stored "
+            f"{when}. Either one "
             "of your machines has no signing key, or someone else is writing to the store",
             hint(
                 f"Check where the {singular_or_plural(len(new), 'snapshot', 'snapshots')} came from:",
@@ -77,7 +80,8 @@ def _check_unsigned(catalog: Catalog) -> Iterator[BackupEvaluation]:
     if old:
         yield BackupEvaluation(
             Severity.INFO,
-            f"{format_count(len(old), 'snapshot')} {singular_or_plural(len(old), 'was', 'were')} taken before signing was enabled "
+            f"{format_count(len(old), 'snapshot')} {singular_or_plural(len(old), 'was', 'were')} taken before signing "
+            "was enabled "
             "and will not be selected automatically for a restore",
             hint(
                 "If the snapshots are yours, sign them on a machine that has the signing key:",
@@ -104,7 +108,8 @@ def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
                 f"{len(broken)} snapshots have invalid signatures. They were modified or copied from another location",
             ),
             hint(
-                f"Do not use {singular_or_plural(len(broken), 'this snapshot', 'these snapshots')} until you know who wrote "
+                f"Do not use {singular_or_plural(len(broken), 'this snapshot', 'these snapshots')} until you know who "
+                "wrote "
                 "to the store. Show the details:",
                 ShellCommand(f"etcd-dr snapshot show {broken[0].id}"),
             ),
@@ -115,7 +120,8 @@ def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
         signers = ", ".join(dict.fromkeys(snapshot.signature.signer for snapshot in untrusted))
         yield BackupEvaluation(
             Severity.WARNING,
-            f"{_describe_snapshots(untrusted)} {singular_or_plural(len(untrusted), 'is', 'are')} signed by an untrusted signer: {signers}",
+            f"{_describe_snapshots(untrusted)} {singular_or_plural(len(untrusted), 'is', 'are')} signed by an "
+            f"untrusted signer: {signers}",
             hint(
                 "If the key is yours, add its public key to trust.signers. After a key rotation, list both the old "
                 "and the new key.",

@@ -1,8 +1,10 @@
-"""The records that coordinate scheduled snapshots between replicas.
+"""The records that operator replicas use to agree on one snapshot for each slot (scheduled time).
 
-A claim is advisory and only avoids duplicate work. Each replica measures its lifetime on its own monotonic clock, from
-when it first saw the claim. A decision is written with put-if-absent, so each slot has only one. It contains the
-complete manifest, so any replica can finish an interrupted commit.
+A claim announces that a replica is taking the snapshot. It is advisory and only avoids duplicate work. Each replica
+measures the age of a claim on its own monotonic clock, starting when it first sees the claim.
+
+A decision records which snapshot was chosen. It is written with put-if-absent, so each slot has only one decision. It
+contains the complete manifest, so any replica can finish an interrupted commit.
 """
 
 from __future__ import annotations

@@ -55,10 +55,13 @@ class RecordSource(Protocol):
 
 @dataclass(frozen=True, eq=False)
 class Snapshot:
-    """A committed snapshot with its pin and its verification results, oldest first.
+    """A committed snapshot with its pin and its verification results, which are ordered oldest first.
 
-    `data` comes from the store's listing, so it is more recent than any verification. Derived values are cached, which
-    rules out `slots`, because metrics and health rules read them repeatedly for thousands of snapshots.
+    `data` indicates whether the data object exists. It comes from listing the store, so it is more recent than any
+    verification result.
+
+    Derived values are cached, because metrics and health rules read them repeatedly for thousands of snapshots. This
+    caching prevents the class from using `slots`.
     """
 
     summary: SnapshotSummary
@@ -96,7 +99,7 @@ class Snapshot:
         return replace(self, summary=self.summary._replace(verifications=()))
 
     def __eq__(self, other: object) -> bool:
-        """Compare by content, regardless of whether the records come from the index."""
+        """Compare two snapshots by content, regardless of where their records were loaded from."""
         if not isinstance(other, Snapshot):
             return NotImplemented
         return (
@@ -183,7 +186,10 @@ class Snapshot:
 
     @cached_property
     def recipient_sets(self) -> tuple[frozenset[str], ...]:
-        """The distinct sets of age recipients of the data and companion files. Decryption needs a key from each set."""
+        """The distinct sets of age recipients that the snapshot's data and companion files are encrypted to.
+
+        Decrypting the entire snapshot requires the private key of one recipient from each set.
+        """
         parts = dict.fromkeys((self.summary.recipients, self.summary.companions_recipients))
         return tuple(frozenset(recipients) for recipients in parts if recipients)
 
@@ -244,9 +250,10 @@ class Snapshot:
 
     @cached_property
     def decrypted_at(self) -> datetime | None:
-        """When the stored object was last decrypted and verified, or None if it never was.
+        """The time when the stored snapshot was last decrypted and verified, or None if it never was.
 
-        The operator verifies only its scratch copy, so this is the only evidence that a working private key exists.
+        This is the only evidence that a working private key exists, because the operator verifies only its temporary,
+        unencrypted copy of the snapshot.
         """
         times = (
             verification.at

@@ -72,7 +72,7 @@ class SnapshotSummary(NamedTuple):
     companions_recipients: tuple[str, ...]
     is_confirmed: bool
     previous: tuple[EarlierSnapshot, ...] | None
-    """The manifest's links to earlier snapshots, or None if its release did not record such links."""
+    """The manifest's links to earlier snapshots, or None if it was written by a release without such links."""
     changes: ComparedChanges | None
     external_file: ExternalBackupLocation | None
     external_topology: tuple[TopologyMember, ...]

@@ -87,7 +87,10 @@ class UpgradeProgress:
         rollback_snapshot: RollbackSnapshot | None = None,
         excluded_ids: Collection[int] = (),
     ) -> UpgradeProgress:
-        """Determine the progress of an upgrade. If it is complete, `rollback_snapshot` identifies the old version."""
+        """Determine the progress of an upgrade from a health check.
+
+        If the upgrade is complete, the old version is taken from `rollback_snapshot`.
+        """
         members = tuple(sorted(_member_versions(health, excluded_ids), key=lambda member: member.label))
         running = sorted({member.server.major_minor for member in members if member.server is not None})
         if not running:
@@ -145,8 +148,9 @@ def find_reappeared_members(
 ) -> Mapping[str, tuple[Member, ...]]:
     """Find removed members that a new etcd release has reloaded from stale database records.
 
-    The result is keyed by the label of the member that lists them. `removed_ids` are the stale records found on the
-    nodes. A member that responds is never reported.
+    The result maps the label of each running member to the removed members that it still lists. `removed_ids` contains
+    the IDs in the stale records that were found on the nodes. A member that responds to requests is never reported as
+    removed.
     """
     member_lists: dict[str, tuple[Member, ...]] = {}
     valid_ids: set[int] = set()
@@ -218,7 +222,8 @@ def _advise_on_unreachable_members(progress: UpgradeProgress) -> UpgradeAdvice:
     else:
         running = sorted({member.server.major_minor for member in progress.members if member.server})
         summary = (
-            f"{', '.join(progress.unreachable)} {singular_or_plural(len(progress.unreachable), 'is', 'are')} not responding; the "
+            f"{', '.join(progress.unreachable)} {singular_or_plural(len(progress.unreachable), 'is', 'are')} not "
+            "responding; the "
             f"other members run etcd {' and '.join(map(format_minor, running))}"
         )
         instruction = "Do not continue the upgrade until all members respond. Diagnose the members:"
@@ -330,7 +335,11 @@ class RollbackPath:
     def lossless(
         cls, name: RollbackPathName, blockers: Sequence[tuple[object, str]], reason: str, steps: Iterable[str]
     ) -> RollbackPath:
-        """Create a path that loses no data. The first true condition in `blockers` makes it unavailable."""
+        """Create a rollback path that loses no data.
+
+        `blockers` contains (condition, message) pairs. If any condition is true, the path is unavailable, and the
+        message of the first true condition is used as the reason.
+        """
         blocker = next((message for applies, message in blockers if applies), "")
         return cls(name, not blocker, "nothing", blocker or reason, () if blocker else tuple(steps))
 
@@ -387,7 +396,8 @@ def _old_binary_path(facts: RollbackFacts) -> RollbackPath:
         (
             not is_downgrading_to_target and cluster and cluster > facts.target,
             (
-                f"The cluster version changed to {_format_optional_minor(cluster)} when the last member was upgraded. etcd "
+                f"The cluster version changed to {_format_optional_minor(cluster)} when the last member was upgraded. "
+                "etcd "
                 f'{target} can no longer start on this data and would exit with an "invalid downgrade" error.'
             ),
         ),
@@ -407,7 +417,8 @@ def _old_binary_path(facts: RollbackFacts) -> RollbackPath:
     elif is_finalizing:
         reason = hint(
             reason,
-            f"The cluster version changes about {CLUSTER_VERSION_DELAY_SECONDS:g} s after the last member starts. If it does "
+            f"The cluster version changes about {CLUSTER_VERSION_DELAY_SECONDS:g} s after the last member starts. If "
+            "it does "
             "not change, check the upgrade status:",
             ShellCommand("etcd-dr upgrade status"),
         )
@@ -417,7 +428,10 @@ def _old_binary_path(facts: RollbackFacts) -> RollbackPath:
 
 
 def _binary_swap_steps(facts: RollbackFacts, members: Iterable[MemberVersions]) -> Iterator[str]:
-    """Yield the steps for each member. Unreachable members come first, because restarting them affects no clients."""
+    """Yield the instructions for switching each member back to the old etcd binary.
+
+    Unreachable members come first, because restarting them does not affect clients.
+    """
     rollback_snapshot = facts.rollback_snapshot
     is_cluster_reachable = facts.progress.cluster is not None
     release = (

@@ -1,7 +1,8 @@
 """The operator's Prometheus metrics.
 
-Each metric is one row in `gauges` or `counters`. Its name gets the prefix `etcd_dr_`. Its text is used both as the help
-text and in docs/reference/metrics.md, which `python -m tools.metrics_page` generates.
+Each metric is defined by a table row in the `gauges` or `counters` module. Metric names are prefixed with `etcd_dr_`.
+The description of a metric is used both as its help text and in docs/reference/metrics.md, which `python -m
+tools.metrics_page` generates.
 """
 
 from etcd_dr.operator.metrics.counters import COUNTERS, REQUEST_COUNTERS

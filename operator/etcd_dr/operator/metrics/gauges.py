@@ -1,7 +1,8 @@
 """Definitions of the gauges, which describe the observed state of the stores and clusters.
 
-Gauges are computed from the status board on every scrape, so they leave no stale series and time-dependent values are
-always current. An unknown value has no series. A timestamp of 0 means that the event has never occurred.
+Gauges are computed from the status board on every scrape, so no stale series remain and time-dependent values are
+always current. If a value is unknown, its series is not exported. A timestamp of 0 means that the event has never
+occurred.
 """
 
 from __future__ import annotations
@@ -49,8 +50,8 @@ class Scrape:
 class GaugeRow(Generic[T]):
     """The definition of a gauge that is computed from an object of type `T`.
 
-    If the gauge has additional `labels`, `value` returns a mapping keyed by label values. It can also return an enum
-    member, which is exported as 1 for that member and 0 for all other members.
+    If the gauge has additional `labels`, `value` returns either a mapping keyed by label values or an enum member. An
+    enum is exported as one series per member, with the value 1 for the returned member and 0 for the others.
     """
 
     name: str
@@ -60,9 +61,10 @@ class GaugeRow(Generic[T]):
 
 
 class GaugeTable(Generic[T]):
-    """A group of gauges that describe the same kind of object, such as a member.
+    """A group of gauges that describe the same kind of object, such as an etcd member.
 
-    `subjects` yields each object with its values for `labels`, a space-separated list of label names.
+    `labels` contains the label names, separated by spaces. `subjects` yields each object together with its label
+    values.
     """
 
     def __init__(
@@ -160,7 +162,10 @@ def _mass_deletions(scrape: Scrape) -> Iterator[Labeled[KeyCountDrop | None]]:
 
 
 def _recoveries(scrape: Scrape) -> Iterator[Labeled[MonitoredRecovery]]:
-    """Yield each cluster's current recovery, unless it may be outdated because the last store read failed."""
+    """Yield the current recovery of each cluster.
+
+    A cluster is skipped if the last read of its store failed, because the information may be outdated.
+    """
     for state in scrape.states:
         recovery = state.recovery.value
         if recovery is not None and state.store_failure is None:

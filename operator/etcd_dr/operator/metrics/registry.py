@@ -36,9 +36,10 @@ class Counters:
             )
 
     def initialize(self, **labels: str) -> None:
-        """Create the series that use exactly these labels, with the value 0.
+        """Initialize all series that have exactly the given labels to 0.
 
-        Prometheus's `increase()` would miss the first failure if its series started at 1.
+        If a series first appeared with the value 1, the Prometheus function `increase()` would miss that first
+        increment.
         """
         for row in self._rows:
             names = row.labels.split()

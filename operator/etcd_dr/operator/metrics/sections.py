@@ -56,4 +56,4 @@ SECTIONS: Mapping[str, str] = {
         "`etcd_dr_voters` is absent, and `etcd_dr_member_up` is labeled with endpoints instead of member names."
     ),
 }
-"""The introduction of each section by heading, in page order."""
+"""Maps each section heading to its introductory text, in the order in which the sections appear."""

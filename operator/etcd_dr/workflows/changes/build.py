@@ -1,17 +1,17 @@
 """Builds an ordinary snapshot file for a restore point from a base snapshot and the change log.
 
-1. Download the snapshot and check it against its manifest. Read the changes concurrently.
+1. Download the base snapshot and check it against its manifest. Read the changes at the same time.
 2. Append the changes in etcd's storage format. If compaction would have removed many of them, omit those changes so
    that the file fits in etcd's quota.
 3. Update the lease bucket to contain the leases that are in use.
-4. Check the resulting database, and compare it with every known hash of the same history.
+4. Check the resulting database, and compare it with the hashes of all known snapshots from the same cluster history.
 5. Append the SHA-256 checksum that etcd's tools require.
 
 The changes are not replayed through etcd, so each record keeps its original revisions, version and lease.
 
-This also verifies the change log, because a snapshot plus the following changes must reproduce the HashKV of the next
-snapshot. That check requires a private key. The operator has none, so it compares records instead
-(`workflows/changes/compare.py`).
+The same procedure is used to verify the change log, because a snapshot plus the subsequent changes must reproduce the
+HashKV of the next snapshot. This verification requires a private key. The operator has no private key, so it compares
+individual records instead (`workflows/changes/compare.py`).
 """
 
 from __future__ import annotations
@@ -66,9 +66,15 @@ if TYPE_CHECKING:
 
 _HASH_BLOCK_BYTES = 8 << 20
 _EXPIRED_LEASE_TTL_SECONDS = 60
-"""The TTL for a lease that had already expired when the recorder queried it. Its keys were short-lived."""
+"""The TTL given to a lease that had already expired when the change recorder queried it.
+
+The TTL is short, because the keys attached to such a lease were short-lived.
+"""
 _UNKNOWN_LEASE_TTL_SECONDS = 3600
-"""The TTL for a lease that was never recorded. Without a lease, its keys would never expire."""
+"""The TTL given to a lease whose original TTL was never recorded.
+
+The lease must still be created, because the keys attached to it would never expire without it.
+"""
 
 
 class ApplyChangesDependencies(Protocol):
@@ -89,11 +95,11 @@ class RestorePointDependencies(ApplyChangesDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class HistoryRetention:
-    """Controls how much superseded history is kept in the database of a restore point.
+    """Controls how many old key versions are kept in the database that is built for a restore point.
 
-    The default imitates the Kubernetes API server, which compacts every five minutes up to the revision from five
-    minutes earlier. The full history is kept if the older changes total less than `min_compacted_bytes`, or if the
-    cluster was never compacted.
+    The default imitates the Kubernetes API server, which runs a compaction every five minutes and keeps the last five
+    minutes of history. No history is removed if the cluster was never compacted, or if the changes that are old enough
+    to be compacted total less than `min_compacted_bytes`.
     """
 
     duration: timedelta = timedelta(minutes=10)
@@ -110,9 +116,11 @@ _COMPRESSION_RATIO = 8
 class RestorePointFile:
     """An unencrypted snapshot file that was built for a restore point.
 
-    `revision` is the file's last revision, which was written at the time `at`. `changes` is the number of changes
-    applied to the base snapshot. `changes_digest`, if requested, is the SHA-256 of each change's revision key and
-    record in order, so merging segments does not affect it.
+    `revision` is the last revision in the file, and `at` is the time at which that revision was written. `changes` is
+    the number of changes that were applied to the base snapshot.
+
+    `changes_digest` is set only on request. It is a SHA-256 digest computed over the revision key and record of every
+    change, in order, so it stays the same when change log segments are merged.
     """
 
     path: Path
@@ -142,10 +150,10 @@ def fetch_restore_point(
     history: HistoryRetention = DEFAULT_HISTORY,
     with_digest: bool = False,
 ) -> RestorePointFile:
-    """Write the database of a restore point to `destination` (mode 0600), ready for `etcdutl snapshot restore`.
+    """Build the database of a restore point, and write it to `destination` with mode 0600.
 
-    The result is checked against the hashes of the `known` snapshots whose revisions it contains. A failure leaves no
-    partial file.
+    The file can be passed to `etcdutl snapshot restore`. If the database contains the revision of a snapshot in
+    `known`, it is checked against that snapshot's hash. If the build fails, no partial file is left behind.
     """
     manifest = restore_point.snapshot.manifest
     context = archive.context
@@ -184,8 +192,8 @@ def apply_changes(
 class _PendingChanges:
     """Changes that a background thread is reading into `records`.
 
-    `done` raises any error from that thread. `release_files` deletes the temporary files in the background, which takes
-    about half a second per million changes.
+    `done` is a future whose `result` method re-raises any error from that thread. `release_files` deletes the temporary
+    files in the background, because deleting them takes about half a second per million changes.
     """
 
     changes: ChangeReplay
@@ -285,7 +293,10 @@ def _extend(
 def _compacted_records(
     old: OldRecords, new: RecordRows, pending: _PendingChanges, history: HistoryRetention
 ) -> CompactionPlan | None:
-    """Return the records that the cluster would have compacted by the restore point, or None to keep them all."""
+    """Plan the removal of the records that etcd would have compacted by the time of the restore point.
+
+    Returns None if all records should be kept.
+    """
     finished = int.from_bytes(old.bucket(b"meta").get(b"finishedCompactRev", b"")[:8])
     kept_since = pending.changes.at - history.duration
     old_change_count = next((index for index, at in pending.times if at > kept_since), 0)
@@ -387,7 +398,10 @@ def open_restore_point(
     known: Sequence[Snapshot] = (),
     history: HistoryRetention = DEFAULT_HISTORY,
 ) -> Iterator[RestorePointFile]:
-    """Yield a temporary, unencrypted database for a restore point (see `fetch_restore_point`)."""
+    """Build a restore point's database in a temporary, unencrypted file, and yield that file.
+
+    See `fetch_restore_point` for details.
+    """
     snapshot = restore_point.snapshot
     manifest = restore_point.snapshot.manifest
     with dependencies.scratch.create(expected_bytes=estimate_database_bytes(restore_point)) as plain:
@@ -408,9 +422,9 @@ def open_restore_point(
 
 @dataclass(frozen=True, slots=True)
 class ChangeLogVerification:
-    """The result of checking that the change log reproduces a snapshot from an earlier base snapshot.
+    """The result of checking that a snapshot can be rebuilt from an earlier snapshot and the change log.
 
-    A failure indicates a problem in the change log, not in either snapshot.
+    A failed check indicates a problem in the change log, not in either snapshot.
     """
 
     result: VerificationResult
@@ -420,7 +434,10 @@ class ChangeLogVerification:
 
 
 def restore_point_for(snapshot: Snapshot, catalog: Catalog, log: ChangeLog) -> RestorePoint | None:
-    """Return a restore point that rebuilds `snapshot` from an earlier one, or None if the change log cannot do so."""
+    """Return a restore point that reproduces `snapshot` from an earlier snapshot and the change log.
+
+    Returns None if no such restore point exists, or if `snapshot` has no HashKV to compare the result with.
+    """
     known = catalog.snapshots
     older = [other for other in known if other.order < snapshot.order and revision_of(other) < revision_of(snapshot)]
     if snapshot.manifest.database.hash_kv is None or not older:
@@ -432,9 +449,10 @@ def restore_point_for(snapshot: Snapshot, catalog: Catalog, log: ChangeLog) -> R
 def verify_changes(
     snapshot: Snapshot, restore_point: RestorePoint, *, dependencies: RestorePointDependencies
 ) -> ChangeLogVerification:
-    """Build the restore point returned by `restore_point_for`, and compare its HashKV with the snapshot's.
+    """Verify the change log by rebuilding `snapshot` from it and comparing the HashKV values.
 
-    Raises LocalStorageFull, ConfigError or Cancelled. Other failures are reported in the result.
+    `restore_point` must come from `restore_point_for`. This function can raise LocalStorageFull, ConfigError or
+    Cancelled. All other failures are reported in the result.
     """
     base_id = str(restore_point.snapshot.id)
     expected = snapshot.manifest.database.hash_kv

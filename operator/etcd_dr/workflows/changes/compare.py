@@ -1,14 +1,17 @@
 """Verify the change log against each new snapshot, record by record, without a private key.
 
-The recorder keeps one `ChangeDigests` per cluster for the lifetime of the process. It calls `reset` when a recording
-starts or resumes, `add_payload` for each finished batch in order, and `record_upload` after each upload.
+The change recorder keeps a digest of each recorded change in `ChangeDigests`, with one instance per cluster for the
+lifetime of the process. The recorder calls `reset` when a recording starts or resumes, `add_payload` for each finished
+batch in order, and `record_upload` after each upload.
 
-`take_snapshot` (through `SnapshotHooks.changes`) compares the digests with the temporary file that it verifies, and
-writes the result to the manifest. The digests are then discarded, so each record is compared once. The manifest also
-lists upload delays longer than `late_after`, which the change log itself does not show.
+While `take_snapshot` verifies a new snapshot's temporary file, it compares the digests with that file (through
+`SnapshotHooks.changes`) and writes the result to the manifest. The digests are then discarded, so each record is
+compared only once. The manifest also lists the uploads that were delayed by more than `late_after`, because the change
+log itself does not show these delays.
 
-Each digest takes 24 bytes, and only the newest `MAX_CHANGES` are kept. Older changes, and changes recorded by another
-replica or before a restart, are not compared. `ComparedChanges.after` is the revision at which the comparison started.
+Each digest takes 24 bytes, and only the newest `MAX_CHANGES` digests are kept. Older changes are not compared, and
+neither are changes that were recorded by another replica or before a restart. `ComparedChanges.after` is the revision
+at which the comparison started.
 """
 
 from __future__ import annotations
@@ -31,18 +34,24 @@ if TYPE_CHECKING:  # Defer loading numpy until the first change arrives.
     from etcd_dr.domain.changes.comparison import FingerprintBlock
 
 MAX_CHANGES = 20_000_000
-"""The digest limit (480 MB on disk). It covers 10,000 changes per second for half an hour, or 1,000 for five hours."""
+"""The maximum number of change digests to keep, which corresponds to 480 MB on disk.
+
+This is enough for half an hour at 10,000 changes per second, or five hours at 1,000 changes per second.
+"""
 MAX_CHANGES_IN_MEMORY = 1 << 18
-"""The number of digests (6 MB) at which they are moved from memory to disk."""
+"""The number of digests (6 MB) that can accumulate in memory before they are moved to disk."""
 _MAX_UPLOAD_DELAYS = 50
-"""The number of upload delays to keep. A persistently slow store already triggers other alerts."""
+"""The maximum number of upload delays to remember.
+
+A small limit is sufficient, because a persistently slow store triggers other alerts.
+"""
 
 
 class ChangeDigests:
-    """A thread-safe collection of digests of recorded changes, for comparison with the next snapshot.
+    """A thread-safe collection of digests of recorded changes, which are compared with the next snapshot.
 
-    Digests spill to anonymous files in `directory`, which defaults to the system's temporary directory. The methods
-    that the recorder calls never raise.
+    If there are too many digests to keep in memory, they are moved to unnamed temporary files in `directory`, which
+    defaults to the system's temporary directory. The methods that the change recorder calls never raise exceptions.
     """
 
     def __init__(
@@ -74,9 +83,10 @@ class ChangeDigests:
         return self._mismatched_snapshot
 
     def reset(self, base_snapshot_id: SnapshotId | None, *, after: int) -> None:
-        """Discard all digests, and expect consecutive changes that follow revision `after`.
+        """Discard all digests, and start collecting them again from the revision that follows `after`.
 
-        Pass None if the recording's base snapshot is not known yet. Nothing is compared in that state.
+        Pass None as `base_snapshot_id` if the recording's base snapshot is not known yet. No changes are compared while
+        the base snapshot is unknown.
         """
         with self._mutex:
             self._base_snapshot_id = base_snapshot_id
@@ -84,9 +94,9 @@ class ChangeDigests:
             self._discard_all(after)
 
     def add_payload(self, payload: bytes, first_revision: int) -> None:
-        """Add the digests of an unencrypted segment payload (see `domain/changes/payload.py`).
+        """Add a digest for each change in an unencrypted segment payload (see `domain/changes/payload.py`).
 
-        A revision gap or a malformed payload discards all earlier digests.
+        If the payload is malformed or does not start at the next expected revision, all earlier digests are discarded.
         """
         from etcd_dr.domain.changes.comparison import FingerprintBlock  # noqa: PLC0415 - Loads numpy.
 
@@ -104,9 +114,10 @@ class ChangeDigests:
                     self._spill_to_disk()
 
     def record_upload(self, after: datetime, *, at: datetime) -> None:
-        """Record an upload delay if it exceeds `late_after`.
+        """Record the delay of an upload if the delay exceeds `late_after`.
 
-        `after` is the time up to which the store was complete before the upload, and `at` is the time of the upload.
+        The delay is the time between `after` and `at`. `after` is the time up to which all changes had already been
+        stored, and `at` is the time of this upload.
         """
         if at - after <= self._late_after:
             return
@@ -155,7 +166,11 @@ class ChangeDigests:
         )
 
     def on_snapshot_committed(self, snapshot: Snapshot) -> None:
-        """Discard the digests that matched a committed snapshot, or mark the recording as invalid after a mismatch."""
+        """Update the digests after a snapshot that was compared with them has been committed.
+
+        If the snapshot matched, the compared digests are discarded. If it did not match, the current recording is
+        marked as invalid.
+        """
         compared = snapshot.summary.changes
         with self._mutex:
             if compared is None:
@@ -183,7 +198,8 @@ class ChangeDigests:
     def _spill_to_disk(self) -> None:
         """Move the in-memory digests to a memory-mapped file, so that the OS can reclaim the memory.
 
-        If the disk is full, the digests are discarded, which skips the comparison but does not interrupt recording.
+        If the disk is full, the digests are discarded. The affected changes are then not compared with the next
+        snapshot, but recording continues.
         """
         from etcd_dr.domain.changes.comparison import merge_blocks  # noqa: PLC0415 - Loads numpy.
 

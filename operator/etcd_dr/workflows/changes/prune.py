@@ -35,11 +35,13 @@ def uncertain_snapshot_names(catalog: Catalog) -> Collection[str]:
 
 
 def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: Sequence[Segment]) -> PrunedChanges:
-    """Delete the `planned` segments, and any other `listed` segments that a merged segment makes redundant.
+    """Delete the `planned` segments, and any `listed` segments that were merged into a larger segment.
 
-    Call this after retention has deleted snapshots. Segments are deleted oldest first. If one is locked, the newer
-    segments of its recording are also locked and are left for the next run. Any other rejected deletion stops the
-    pruning and is reported in the result. Raises StoreError if the store cannot be read.
+    Call this function after the expired snapshots have been deleted. Segments are deleted oldest first. If Object Lock
+    protects a segment, the newer segments of the same recording are left for the next run, because they are also
+    protected. If a deletion fails for any other reason, pruning stops and the error is reported in the result.
+
+    Raises StoreError if the store cannot be read.
     """
     planned_segments = {segment for removal in planned for segment in removal.segments}
     removed = []
@@ -64,10 +66,11 @@ def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: S
 
 
 def _redundant_segments(archive: Archive, listed: Sequence[Segment]) -> Iterator[SegmentRemoval]:
-    """Yield a removal for each set of segments that a merged segment covers.
+    """Yield a `SegmentRemoval` for each group of segments that was merged into a larger segment.
 
-    The merged segment's signature and checksum are verified first, which needs no decryption key. If the first segment
-    of a removal still exists afterward, it is assumed to be locked, and the rest of that recording is skipped.
+    The merged segment's signature and checksum are verified first, which does not require a decryption key. The caller
+    must delete each group before requesting the next one. If the group's first segment still exists at that point, it
+    is assumed to be protected by Object Lock, and the remaining groups of the same recording are skipped.
     """
     covered: dict[Segment, list[Segment]] = {}
     for segment, merged in redundant_segments(listed):
@@ -86,7 +89,11 @@ def _redundant_segments(archive: Archive, listed: Sequence[Segment]) -> Iterator
 
 
 def _remove(archive: Archive, removal: SegmentRemoval) -> tuple[tuple[Segment, ...], StoreError | None]:
-    """Delete segments in order until a deletion fails. Return the deleted segments and any error other than a lock."""
+    """Delete segments in order, and stop at the first deletion that fails.
+
+    Returns the deleted segments and the error, if any. A deletion that is blocked by Object Lock does not count as an
+    error.
+    """
     deleted: list[Segment] = []
     for segment in removal.segments:
         archive.context.raise_if_cancelled()

@@ -1,11 +1,12 @@
-"""List the change log, and download, verify and decode its segments.
+"""List, download, verify and decode the segments of the change log.
 
 A segment is valid if its header has a trusted signature, the header matches the object name, and the payload matches
 the digests in the header. Invalid segments are reported and never used. Objects with unrecognized names are ignored.
 
-Retention, alerts and recovery derive the log's coverage from segment names, but anyone with write access to the store
-can create any name. If trusted signers are configured, listings are therefore checked against the signed headers.
-Otherwise, a listing reads no objects.
+Retention, alerts and recovery use the segment names to determine which periods the log covers. However, anyone with
+write access to the store can create an object with any name. If trusted signers are configured, the listed names are
+therefore checked against the signed headers. If no trusted signers are configured, the segments are listed without
+being read.
 """
 
 from __future__ import annotations
@@ -46,7 +47,10 @@ from etcd_dr.ports.signatures import CachedSignatureCheck
 from etcd_dr.workflows.archive import Archive, LoadedRecord, ParallelReader, read_object_start
 
 MAX_SEGMENTS = 300_000
-"""The listing limit, enough for five weeks of ten-second segments without deletions. Each takes 1 KB of memory."""
+"""The maximum number of segments to list. Each listed segment takes 1 KB of memory.
+
+The limit is enough for five weeks of ten-second segments, even if none are deleted.
+"""
 UNUSABLE_SEGMENT_ERRORS = (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid, ObjectMissing)
 """Errors that affect a single segment. Callers can fall back to other segments with the same revisions."""
 _SAMPLE_SIZE = 16
@@ -59,13 +63,13 @@ def read_change_log(archive: Archive) -> ChangeLog:
 
 
 def read_resumable_log(archive: Archive) -> ChangeLog:
-    """Return the change log without the spans that end in the future.
+    """Read the change log, omitting any recorded spans whose end time is in the future.
 
-    Timestamps never decrease within a recording. Resuming such a span would give all new changes the same future
-    timestamp, which would prevent point-in-time recovery.
+    Such a span must not be resumed, because timestamps never decrease within a recording. All new changes would get the
+    same future timestamp, which would prevent point-in-time recovery.
 
-    Raises SnapshotDamaged if a clock was ahead and nothing has been recorded since it was corrected. Raises StoreError
-    if the listing fails.
+    Raises SnapshotDamaged if the newest recorded revision is in an omitted span. This happens if a clock was ahead and
+    nothing has been recorded since the clock was corrected. Raises StoreError if the segments cannot be listed.
     """
     log = read_change_log(archive)
     now = archive.context.clock.now()
@@ -110,14 +114,15 @@ def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -
 
 
 class _ListingVerifier:
-    """Filters segments without a trusted signature out of a listing, using as few reads as possible.
+    """Removes the segments that lack a trusted signature from a listing, using as few reads as possible.
 
-    A segment needs no read if another trusted segment covers its revisions, or if a signed header lists it in
-    `SegmentRecord.earlier`. Headers are sampled evenly across the log, and the sample doubles in each pass. A week of
-    1,000 segments takes about 30 small reads.
+    A segment does not have to be read if another trusted segment covers its revisions, or if a signed header lists it
+    in `SegmentRecord.earlier`. The verifier reads an evenly spaced sample of the remaining headers, and doubles the
+    sample size in each pass. Verifying 1,000 segments (one week) takes about 30 small reads.
 
-    Results are cached while the store is open. Each later listing also reads a few segments that were only trusted
-    indirectly, and immediately rechecks a cached segment that has changed.
+    The results are cached while the store is open. On each later listing, the verifier also reads a few segments that
+    it previously accepted without reading them. If a segment has changed since its result was cached, it is checked
+    again immediately.
     """
 
     def __init__(self, archive: Archive, listed: Sequence[tuple[StoreEntry, Segment]]) -> None:
@@ -175,10 +180,11 @@ class _ListingVerifier:
             self._cache.pop(url, None)
 
     def _check_header(self, segment: Segment) -> CachedSignatureCheck | None:
-        """Check a segment's signature. Return None if the segment was deleted after the listing, as in a merge.
+        """Check the signature of a segment's header, and return the result.
 
-        An unreadable segment (for example, in an archive tier or on a bad disk) is treated as unsigned until the next
-        listing retries it.
+        Returns None if the segment was deleted after it was listed, which can happen when segments are merged. If the
+        segment cannot be read (for example, because it is in an archive tier or on a bad disk), it is treated as
+        unsigned and is checked again during the next listing.
         """
         entry = self._entries[segment]
         cached = self._cache.get(self._url(segment))
@@ -218,9 +224,11 @@ def read_segment(archive: Archive, segment: Segment, *, decoder: Decoder) -> tup
 def decode_payload(
     record: SegmentRecord, stored: bytes, url: str, decoder: Decoder, *, skip_checksum: bool = False
 ) -> bytes:
-    """Decrypt and decompress a payload returned by `read_stored_segment`. See `read_segment` for the errors.
+    """Decrypt and decompress a payload that was returned by `read_stored_segment`.
 
-    A caller that validates every record can set `skip_checksum` and rely on the checksum of the stored bytes.
+    `skip_checksum` skips verifying the checksum of the decoded payload. A caller that validates every record can set
+    it, because the checksum of the stored bytes was already verified. See `read_segment` for the errors that can be
+    raised.
     """
     size_bytes = record.plain_size_bytes
     chunks = list[bytes]()
@@ -259,7 +267,10 @@ def read_stored_segment(archive: Archive, segment: Segment) -> tuple[SegmentReco
 
 
 def read_segment_header(archive: Archive, segment: Segment) -> tuple[SegmentRecord, PreviousSegment]:
-    """Download and verify only a segment's header. Return it with the `previous` link for the next segment."""
+    """Download and verify a segment's header, without downloading its payload.
+
+    Returns the header and a reference to this segment, which the next segment stores in its `previous` field.
+    """
     key = segment.key(archive.layout)
     with _store_errors_as_damage(archive.store.url(key), passthrough=(ObjectMissing, StoreUnreachable)):
         head = read_object_start(archive.store, key, max_bytes=MAX_HEADER_BYTES + 1)
@@ -269,9 +280,10 @@ def read_segment_header(archive: Archive, segment: Segment) -> tuple[SegmentReco
 
 @contextmanager
 def _store_errors_as_damage(url: str, *, passthrough: tuple[type[StoreError], ...]) -> Iterator[None]:
-    """Convert a StoreError for a single object (for example, in an archive tier or on a bad disk) to SnapshotDamaged.
+    """Re-raise a StoreError that affects only one object as SnapshotDamaged.
 
-    The errors in `passthrough` propagate unchanged, because they are more specific or affect the entire store.
+    For example, the object may be in an archive tier or on a bad disk. The error types in `passthrough` propagate
+    unchanged, because they are more specific or affect the entire store.
     """
     try:
         yield

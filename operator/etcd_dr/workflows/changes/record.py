@@ -1,13 +1,15 @@
 """Record changes from an etcd watch in batches of complete revisions, which are later stored as segments.
 
-- Recording resumes from the end of the stored log, even after a restart or on another replica. This requires only the
-  last segment's header and no private key.
-- A dedicated thread receives events, so that they do not queue up in the member. The calling thread finishes and
-  flushes batches, queries lease TTLs, and polls the revision to confirm that idle periods had no writes.
-- A batch is finished before it exceeds `MAX_BATCH_BYTES`, but a revision is never split.
+- Recording resumes from the end of the stored log, even after a restart or on another replica. Resuming requires only
+  the last segment's header, not a private key.
+- A dedicated thread receives the events, so that they do not queue up in the member. The calling thread finishes and
+  flushes batches and queries lease TTLs. It also polls the cluster's revision to confirm that nothing was written while
+  no events arrived.
+- A batch is finished before it exceeds `MAX_BATCH_BYTES`, but a revision is never split across batches.
 - Timestamps never decrease within a recording, even if the clock is set back.
-- Changes written before the watch was opened get its opening time as their timestamp, and their batch starts at that
-  time. Two batches can therefore have consecutive revisions but a gap in time.
+- If changes were written before the watch was opened, the time at which the watch was opened is used as their timestamp
+  and as the start time of their batch. There can therefore be a gap in time between two batches that have consecutive
+  revisions.
 """
 
 from __future__ import annotations
@@ -37,7 +39,10 @@ from etcd_dr.workflows.health.observe_members import observe_members
 
 @dataclass(frozen=True, slots=True)
 class ResumePoint:
-    """The position at which a stored recording can be resumed. All of its changes had been received by `until`."""
+    """The position at which a stored recording can be resumed.
+
+    `until` is the time by which all changes up to this position had been received.
+    """
 
     base_snapshot_id: SnapshotId
     end: RecordedEnd
@@ -58,11 +63,11 @@ def find_resume_point(archive: Archive, log: ChangeLog) -> ResumePoint | None:
 MAX_BATCH_BYTES = 8 << 20
 MAX_BUFFERED_BYTES = 8 * MAX_BATCH_BYTES
 _MIN_INTERVAL = timedelta(seconds=1)
-"""Shorter intervals are ignored, because segment names have a resolution of one second."""
+"""The shortest idle period or gap to record, because the times in segment names are in whole seconds."""
 _MAX_LEASES = 100_000
-"""The maximum number of cached lease IDs. Evicted leases are queried again.
+"""The maximum number of lease IDs to cache. If an evicted lease appears again, its TTL is queried again.
 
-A Kubernetes API server creates a new lease every ten seconds.
+The cache needs a limit, because a Kubernetes API server creates a new lease every ten seconds.
 """
 
 
@@ -108,7 +113,7 @@ class ChangeRecorder:
 
     @property
     def is_connected(self) -> bool:
-        """Whether the watch is confirmed to continue the recording, with no revisions lost to compaction."""
+        """Whether the watch is known to continue where the recording stopped, with no revisions lost to compaction."""
         return self._position is not None and not self._is_overlapping
 
     @property
@@ -130,9 +135,10 @@ class ChangeRecorder:
             return sum(len(batch.payload) for batch in self._finished_batches) >= MAX_BUFFERED_BYTES
 
     def on_watch_opened(self, position: ClusterPosition, *, at: datetime, overlaps: bool) -> None:
-        """Register a watch that was opened at time `at`. Set `overlaps` if it repeats the last recorded revision.
+        """Notify the recorder that a watch was opened at time `at`.
 
-        Raises RevisionUnavailable with reason `history` if the cluster's history does not match the recording.
+        Set `overlaps` if the watch starts by delivering the last recorded revision again. Raises RevisionUnavailable
+        with the reason `history` if the cluster's history does not match the recording.
         """
         with self._lock:
             end = self._current_end()
@@ -160,7 +166,10 @@ class ChangeRecorder:
             self._is_overlapping = overlaps
 
     def add_changes(self, changes: ReceivedChanges) -> None:
-        """Append received changes. Raises RevisionUnavailable if a repeated revision differs from the recording."""
+        """Append changes from the watch to the current batch.
+
+        Raises RevisionUnavailable if an already recorded revision is received again with different content.
+        """
         first, revisions, leases = changes
         with self._lock:
             self._is_overlapping = False
@@ -186,7 +195,10 @@ class ChangeRecorder:
                 self._leases |= leases
 
     def record_position(self, position: ClusterPosition, *, queried_at: datetime) -> None:
-        """Record the cluster's position. If it has no newer revision, the recording is complete up to `queried_at`."""
+        """Save the cluster's position, which includes its revision at the time `queried_at`.
+
+        If that revision has already been recorded, the recording is marked as complete up to `queried_at`.
+        """
         with self._lock:
             self._position = position
             if position.revision <= self._last:
@@ -207,7 +219,7 @@ class ChangeRecorder:
             self._lease_ttls[lease_id] = granted_seconds
 
     def finish_batch(self) -> None:
-        """Finish the current batch. Without changes, this produces an empty batch if at least a second has passed."""
+        """Finish the current batch. A batch with no changes is finished only if it covers at least one second."""
         with self._lock:
             if self._known_until is None or self._since is None:
                 return
@@ -344,7 +356,11 @@ class FeedReader:
 
     @contextmanager
     def _receive_in_background(self, feed: ChangeFeed) -> Iterator[Event]:
-        """Yield an event that is set when the receiving thread stops. The thread's error is re-raised on exit."""
+        """Receive changes from `feed` in a background thread while the context is active.
+
+        Yields an event that is set when the thread stops. If the thread fails, its error is re-raised when the context
+        exits.
+        """
         receiver_stopped = Event()
         errors = list[Exception]()
 

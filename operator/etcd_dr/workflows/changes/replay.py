@@ -1,8 +1,8 @@
 """Read the changes between a snapshot and a restore point, in revision order.
 
-If a segment is missing, damaged, unsigned, from another cluster or a renamed copy, the reader falls back to other
-segments with the same revisions. Revisions are consecutive, so a missing change always raises an error instead of
-producing a partial result.
+A segment is unusable if it is missing, damaged or unsigned, belongs to another cluster, or is a renamed copy. In that
+case, the reader falls back to other segments that contain the same revisions. Because revisions are consecutive, the
+reader always detects a missing change, and raises an error instead of returning a partial result.
 """
 
 from __future__ import annotations
@@ -26,9 +26,12 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, decode_payload, list_changes, read_stored_segment
 
 _PREFETCH_SEGMENTS = 16
-"""The number of concurrent downloads. At 50 ms per request, an hour of segments takes one or two seconds."""
+"""The number of segments to download concurrently.
+
+At 50 ms per request, downloading one hour of recorded changes takes one or two seconds.
+"""
 _PREFETCH_BYTES = 8 << 20
-"""The limit on the stored size of prefetched segments. Segments are decoded later, one at a time."""
+"""The maximum total size of the prefetched segments before decoding. They are later decoded one at a time."""
 
 _ResultT = TypeVar("_ResultT")
 
@@ -36,7 +39,10 @@ _ResultT = TypeVar("_ResultT")
 def read_ahead(
     segments: Iterable[Segment], read: Callable[[Segment], _ResultT], *, max_bytes: int
 ) -> Generator[tuple[Segment, Future[_ResultT]]]:
-    """Yield the segments in order, prefetching at most `max_bytes` unless a single segment is larger."""
+    """Read segments in background threads, and yield a (segment, future) pair for each segment in order.
+
+    At most `max_bytes` are prefetched at a time. A segment that exceeds this limit is read on its own.
+    """
     in_flight: deque[tuple[Segment, Future[_ResultT]]] = deque()
     remaining = deque(segments)
     with ThreadPoolExecutor(_PREFETCH_SEGMENTS, thread_name_prefix="changes") as pool:
@@ -56,9 +62,11 @@ def read_ahead(
 def read_replacements(
     unusable: Segment, archive: Archive, read: Callable[[Segment], _ResultT], *, after: int
 ) -> Iterator[tuple[Segment, _ResultT]]:
-    """Yield other segments that cover the revisions after `after`, up to the first gap.
+    """Read the segments that can replace an unusable segment, and yield (segment, result) pairs.
 
-    The store is listed again, because the unusable segment may have been merged since the last listing.
+    The replacements start at revision `after + 1`, and stop early if no segment contains the next revision. The store
+    is listed again to find them, because the unusable segment may have been merged into a larger segment since the last
+    listing.
     """
     others = [other for other in list_changes(archive, unusable.recording_id) if other != unusable]
     while after < unusable.name.last:

@@ -3,9 +3,9 @@
 A segment is one object that consists of a signed header line and a compressed, encrypted payload. Segments are built in
 memory, so the recorder limits their size (see docs/concepts/point-in-time-recovery.md).
 
-Each header links to the previous segment. It also lists earlier segments that the same process stored, which lets
-`workflows/changes/read.py` verify a listing with few reads. Segments that cover a short interval list only the last
-few, to keep their headers small.
+Each header references the previous segment. The header also lists earlier segments that the same process stored, which
+lets `workflows/changes/read.py` verify many segments with few reads. If a segment covers only a short interval, this
+list is limited to the last few segments to keep the header small.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ _MAX_EARLIER_NAMES = 144  # One day of ten-minute segments.
 _MAX_EARLIER_NAMES_IF_SHORT = 8
 _SHORT_SEGMENT_DURATION = timedelta(minutes=5)
 _SALT_FIELD = 103
-"""The number of a payload field that holds random bytes and is ignored by readers.
+"""The field number of the payload's salt, which consists of random bytes that readers ignore.
 
-The header contains the digest of the unencrypted payload. Without a salt, an attacker could use that digest to confirm
-a guessed password if the password were the only change in the segment.
+The salt is needed because the segment header contains the digest of the unencrypted payload. If an unsalted segment
+contained only a password change, an attacker could use that digest to confirm a guessed password.
 """
 
 
@@ -75,11 +75,13 @@ def store_segment(
     encoder: Encoder,
     previous: PreviousSegment | None,
 ) -> tuple[Segment, PreviousSegment]:
-    """Upload a batch as one segment, and return it with the `previous` link for the next segment.
+    """Upload a batch of changes as one segment.
 
-    The object may already exist because a response was lost or another replica was faster. It is overwritten only if
-    this process signs its segments and the object is not signed with a known key, which means that a third party
-    guessed its name.
+    Returns the segment and a reference to it, which the caller passes as `previous` when storing the next segment.
+
+    An object with the same name may already exist, because a response was lost or another replica uploaded the segment
+    first. The existing object is normally kept. However, if this process signs its segments and the object is not
+    signed with a known key, the object is overwritten, because it must come from a third party that guessed the name.
     """
     name = SegmentName(batch.first, batch.last, batch.since, batch.until)
     payload = encode_field(_SALT_FIELD, secrets.token_bytes(16)) + batch.payload if batch.changes else batch.payload
@@ -145,7 +147,10 @@ def store_segment(
 MAX_MERGED_DURATION = timedelta(minutes=10)
 MAX_MERGED_BYTES = 16 << 20
 MIN_SEGMENTS_TO_MERGE = 4
-"""A group with fewer segments is not merged, because its segments are already large."""
+"""The minimum number of segments that a group must contain to be merged into one segment.
+
+If a group has fewer segments, those segments are already large.
+"""
 
 
 @dataclass(slots=True)
@@ -182,13 +187,13 @@ class StoredChanges:
 
 
 class RecordingWriter:
-    """Buffers one continuous recording on disk and uploads it as segments.
+    """Buffers one continuous recording of changes on disk and uploads it as segments.
 
-    When a group of batches is complete, its segments are replaced with one merged segment, which links to the
-    predecessor of the first replaced segment.
+    Consecutive batches of changes are collected in groups. When a group is complete, its uploaded segments are replaced
+    with one merged segment. The merged segment references the last segment before the group as its predecessor.
 
-    Nothing is uploaded while `base_snapshot_id` is None. If a temporary file cannot be read back, `is_lost` is set,
-    uploads stop, and the changes can be read from etcd again.
+    Nothing is uploaded while `base_snapshot_id` is None. If a temporary file cannot be read back, the writer sets
+    `is_lost` and stops uploading. The caller can then read the lost changes from etcd again.
 
     One thread calls `add`, and another thread calls `store_next`.
     """
@@ -249,10 +254,11 @@ class RecordingWriter:
                 self._groups[-1].is_complete = True
 
     def close(self, *, only_without_base: bool = False) -> bool:
-        """Discard all buffered batches and their temporary files. Return whether the writer was closed.
+        """Close the writer and discard its buffered batches and temporary files. Return whether it was closed.
 
-        This is normally called by the uploading thread. The thread that calls `add` must pass `only_without_base`,
-        which leaves the writer open if the base snapshot is known, because an upload may be reading the files.
+        If `only_without_base` is set and the base snapshot is already known, the writer stays open. This method is
+        normally called by the uploading thread. The thread that calls `add` must set `only_without_base`, because an
+        upload may be reading the files once the base snapshot is known.
         """
         with self._lock:
             if only_without_base and self.base_snapshot_id is not None:
@@ -265,10 +271,10 @@ class RecordingWriter:
         return True
 
     def store_next(self, archive: Archive, encoder: Encoder, *, merge: bool = True) -> StoredChanges | None:
-        """Upload the pending batches of the oldest group. Return None if there is nothing to upload.
+        """Upload the pending changes in the oldest group of batches. Return None if there is nothing to upload.
 
-        Pass `merge=False` to skip merging when time is short. Raises FileUnreadable if the temporary file cannot be
-        read, and the same errors as `store_segment`.
+        To save time, pass `merge=False`, which skips merging the group's segments. Raises FileUnreadable if the group's
+        temporary file cannot be read, and can also raise the same errors as `store_segment`.
         """
         if self.base_snapshot_id is None or self.is_lost:
             return None

@@ -1,7 +1,7 @@
-"""Identifies the content of a file, looking inside compression, encryption and archives.
+"""Identifies the content of a file, even if the file is compressed, encrypted or archived.
 
-`unwrap_file` stops at the first damage. This module inspects everything that can be decoded before the damage, so it
-also finds a database inside a truncated archive.
+Unlike `unwrap_file`, which fails on a damaged file, this module inspects all data that can be decoded before the
+damaged part. It can therefore detect a database even inside a truncated archive.
 """
 
 from __future__ import annotations
@@ -169,7 +169,10 @@ def _identify_zip_members(
 
 
 def _damaged_zip_has_database(path: Path, dependencies: UnwrapDependencies, *, depth: int) -> bool:
-    """Search the entry headers, because a truncated zip archive has lost the directory at its end."""
+    """Return whether a damaged zip archive contains an etcd database.
+
+    The file is scanned for entry headers, because the central directory is missing from a truncated archive.
+    """
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         offset = data.find(_ZIP_ENTRY_SIGNATURE)
         while offset >= 0:
@@ -182,7 +185,10 @@ def _damaged_zip_has_database(path: Path, dependencies: UnwrapDependencies, *, d
 def _identify_zip_entry(
     path: Path, offset: int, packed_bytes: int, dependencies: UnwrapDependencies, depth: int
 ) -> BackupContent:
-    """Decode an entry directly, because `zipfile` returns no data from a small entry with a wrong checksum."""
+    """Identify the content type of the zip entry at `offset`.
+
+    The entry is decoded without `zipfile`, because that module returns no data if a small entry has a wrong checksum.
+    """
     with path.open("rb") as file:
         file.seek(max(offset, 0))
         header = file.read(_ZIP_ENTRY_HEADER.size)
@@ -213,7 +219,11 @@ def _decompress(chunks: Iterable[bytes], kind: FileKind, decoder: Decoder) -> It
 
 
 def _small_slices_first(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Split the start of the input, because a decompressor discards the output of the call that hits the damage."""
+    """Yield the input data, with the first `HEAD_BYTES` split into small slices.
+
+    If a decompressor encounters damaged data, it discards all output of the current call. Small slices limit how much
+    output is lost.
+    """
     sliced_bytes = 0
     for chunk in chunks:
         offset = 0

@@ -1,12 +1,14 @@
-"""Imports a backup file from another tool as a regular snapshot, unless the store has an undamaged copy.
+"""Imports another tool's backup file as a regular snapshot, unless the store already has an intact copy.
 
-- The database is hashed and checked first, and the uploaded bytes must match that hash. A running member writes to its
-  file continuously, and unchecked data must not become a snapshot.
-- A missing trailing checksum is appended, so that `etcdutl snapshot restore` works without --skip-hash-check.
-- A database does not contain its cluster ID. The caller chooses the cluster, the store's marker is not changed, and
-  unknown members cause a warning.
-- The snapshot's time is never guessed. A file's name and date may come from a later copy, so the newest Kubernetes
-  Lease or Event is also considered. Leases are renewed every few seconds, which dates the snapshot to within a minute.
+- The database is hashed and checked first, and the uploaded bytes must match that hash. This prevents unchecked data
+  from becoming a snapshot if a running member is still writing to the file.
+- If the file has no trailing checksum, the checksum is appended so that `etcdutl snapshot restore` works without
+  --skip-hash-check.
+- The caller chooses the cluster to import into, because a database does not contain its cluster ID. The cluster marker
+  in the store is not changed, and a warning is issued if the database lists unknown members.
+- The time at which the snapshot was taken is never guessed. The file's name and date may only reflect when it was
+  copied, so the newest Kubernetes Lease or Event in the database is also considered. Leases are renewed every few
+  seconds, so the resulting time is accurate to within a minute.
 """
 
 from __future__ import annotations
@@ -183,9 +185,10 @@ def _download(stored: StoreEntry, dependencies: ImportDependencies) -> Iterator[
 
 @dataclass(frozen=True, slots=True)
 class _ImportDigests:
-    """The digests of an imported database with (`file`) and without (`database`) its trailing checksum.
+    """The digests of an imported database.
 
-    `appended` is the checksum to append, and is empty if the file already has one.
+    The `file` digest includes the trailing checksum, and the `database` digest excludes it. `appended` is the checksum
+    to append to the file, and is empty if the file already ends with a checksum.
     """
 
     file: Digest
@@ -195,10 +198,10 @@ class _ImportDigests:
 
 @dataclass(slots=True)
 class FileImport:
-    """The import of one file. A subclass for external backups overrides some of the steps.
+    """Imports one backup file. The subclass that handles external backups overrides some of the steps.
 
-    `name` is the file's base name, `arguments` selects the file on a command line, and `changed_at` is its modification
-    time.
+    `name` is the file's base name, and `changed_at` is its modification time. `arguments` contains the command-line
+    arguments that a user would pass to select the file.
     """
 
     name: str
@@ -246,7 +249,10 @@ class FileImport:
         return self.dependencies.context.tokens.token()
 
     def compare_live(self, _status: DatabaseStatus) -> Iterable[Verification]:
-        """Verify the database against live members. Imported files skip this step, because their origin is unknown."""
+        """Return no results. Subclasses can override this method to verify the database against live members.
+
+        An imported file is not verified in this way, because it is unknown which cluster the file came from.
+        """
         return ()
 
     def _outcome(self, snapshot: Snapshot, *, event: str) -> ImportOutcome:
@@ -331,7 +337,8 @@ class FileImport:
         if requested_time is not None and abs(requested_time - duplicate.taken_at) >= timedelta(seconds=1):
             yield (
                 hint(
-                    f"the existing snapshot's time ({format_timestamp(duplicate.taken_at)}) was not changed. To change it, "
+                    f"the existing snapshot's time ({format_timestamp(duplicate.taken_at)}) was not changed. To "
+                    "change it, "
                     "delete the snapshot and import the file again:",
                     ShellCommand(f"etcd-dr snapshot delete {duplicate.id}"),
                 )
@@ -435,7 +442,11 @@ class FileImport:
         )
 
     def _server_token_labels(self) -> dict[str, str]:
-        """k3s stores its certificates under a key whose name is derived from the server token that decrypts them."""
+        """Return a snapshot label that identifies the k3s server token, or an empty dict if none is found.
+
+        k3s encrypts its certificates with the server token, and stores them under an etcd key whose name contains a
+        hash of that token. The label contains this hash.
+        """
         records = boltdb.records_with(self.plain.path, (_BOOTSTRAP,), stop=self.dependencies.context.raise_if_cancelled)
         names = [key.removeprefix(_BOOTSTRAP) for key, _ in records if key.startswith(_BOOTSTRAP)]
         token_hashes = [name.decode() for name in names if re.fullmatch(rb"[0-9a-f]{12}", name)]
@@ -443,9 +454,9 @@ class FileImport:
 
 
 def newest_time_in(path: Path, *, now: datetime) -> datetime | None:
-    """Return the time of the newest Lease or Event in an intact database.
+    """Return the timestamp of the newest Kubernetes Lease or Event in an intact database, if any.
 
-    Future times come from a wrong clock and are ignored.
+    Timestamps in the future are ignored, because they must have come from an incorrect clock.
     """
     records = islice(boltdb.newest_records(path), _MAX_RECORDS)
     timestamps = (

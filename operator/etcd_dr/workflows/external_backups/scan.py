@@ -1,10 +1,11 @@
 """Scans another tool's backups, verifies each new file once, and records the results in etcd-dr's store.
 
-A valid file becomes a snapshot whose manifest points to the original location. Other files are recorded in
-`watched.json` with the reason. The other tool's store is never modified.
+A valid file is recorded as a snapshot whose manifest points to the file's original location. Any other file is listed
+in `watched.json`, with the reason why it was rejected. The other tool's store is never modified.
 
-A file that changes during the download is left for a later scan. A file that is unreadable for an external reason, such
-as permissions, is retried after all others. Only a failure of an entire store stops the scan.
+If a file changes during the download, it is left for a later scan. If a file cannot be read for a reason unrelated to
+its content, such as missing permissions, it is retried after all other files. The scan stops early only if an error
+affects an entire store.
 """
 
 from __future__ import annotations
@@ -78,7 +79,10 @@ from etcd_dr.workflows.snapshots.removal import build_removal_record, delete_obj
 from etcd_dr.workflows.transfer import ReadBackResult, StoredCopy
 
 _LARGE_FILE_BYTES = 16 << 20
-"""A skipped file of this size counts toward the read limit, which bounds the download of unrelated archives."""
+"""The size from which a file counts toward a scan's batch size even if the file is not a backup.
+
+This limits how many large, unrelated archives one scan downloads.
+"""
 _NO_RECORD = "files with missing, unsigned or unreadable etcd-dr metadata"
 _OMITTED = "hidden files and symbolic links"
 
@@ -130,7 +134,8 @@ def scan_backups(
 ) -> BackupScanOutcome:
     """Scan the external backups once.
 
-    Before each read, `on_file` receives the file, its position and the total count.
+    Before each file is read, `on_file` is called with the file, its position in the scan and the total number of files
+    to read.
     """
     return _BackupScan(request, files, dependencies, on_file).run()
 
@@ -138,7 +143,10 @@ def scan_backups(
 def scan_until_verified(
     request: BackupScanRequest, files: ExternalBackupFiles, *, dependencies: ExternalBackupDependencies
 ) -> None:
-    """Scan until no unread file is newer than a verified backup. A recovery need not wait for older files."""
+    """Scan the external backups until a verified backup is at least as new as every unread file.
+
+    Older files are left unread, so that they do not delay a recovery.
+    """
     one_by_one = replace(request, batch_size=1)
     while True:
         outcome = scan_backups(one_by_one, files, dependencies=dependencies)
@@ -277,7 +285,10 @@ class _BackupScan:
         return None
 
     def _evaluate(self, file: ListedBackupFile, path: Path, digest: Digest, catalog: Catalog) -> BackupContent:
-        """Record the local copy at `path` as a snapshot or as a bad file, and return its content type."""
+        """Check the downloaded file at `path`, and return its content type.
+
+        A valid backup is recorded as a snapshot, and any other file is recorded as unusable.
+        """
         request = ImportRequest(
             self.request.taken_by, labels=self.request.labels, reason="watched", utc_offset=file.utc_offset
         )
@@ -319,7 +330,10 @@ class _BackupScan:
             return False
 
     def _record_bad_file(self, file: ListedBackupFile, error: EtcdDrError, content: BackupContent) -> BackupContent:
-        """Record why a file is not a usable backup, and return `content`. `_classify` sets `is_backup` later."""
+        """Record why a file is not a usable backup, and return `content` unchanged.
+
+        The `is_backup` field of the new record is set later by `_classify`.
+        """
         is_encrypted = isinstance(error, DecryptionFailed | IdentityMissing) or "is_encrypted" in error.context
         self.bad.append(
             BadFile(
@@ -348,10 +362,11 @@ class _BackupScan:
 
     @contextmanager
     def _download(self, file: ListedBackupFile) -> Iterator[tuple[Path, Digest]]:
-        """Yield the path and the digest of a local copy of a file.
+        """Download a file, and yield the path and digest of the local copy.
 
-        The location may contain large unrelated files. If the first bytes rule out a database and the name does not
-        suggest one, the download stops with `_NoDatabase`. Any other failure raises `_DownloadFailed`.
+        If the first bytes show that the file is not a database and its name does not suggest a backup, `_NoDatabase` is
+        raised early. This avoids downloading large, unrelated files. If the download fails for any other reason,
+        `_DownloadFailed` is raised.
         """
         context = self.dependencies.context
         sha256 = hashlib.sha256()
@@ -376,7 +391,10 @@ class _BackupScan:
             yield scratch.path, Digest.of_sha256(sha256.digest())
 
     def _compare(self, file: PlainFile, status: DatabaseStatus) -> Verification | None:
-        """Verify against the live members. Return None if no member of the backup's cluster can hash its revision."""
+        """Verify a backup by comparing its hash with the hashes that the live members report.
+
+        Returns None if no member of the backup's cluster can compute a hash at the backup's revision.
+        """
         dependencies = self.dependencies
         if dependencies.etcd is None or not dependencies.limits.hash_live_members:
             return None
@@ -416,7 +434,11 @@ class _BackupScan:
         return ServerToken.check(tuple(names.split(",")), self.request.server_token) if names else None
 
     def _delete_records(self, removed: Iterable[Snapshot]) -> None:
-        """An object lock or a missing permission can prevent the deletion, but the remaining records are harmless."""
+        """Delete the snapshot records of the backups that the other tool has removed.
+
+        It is not an error if Object Lock or a missing permission prevents the deletion, because the leftover records
+        are harmless.
+        """
         dependencies = self.dependencies
         cluster = self.dependencies.archive.cluster
         for snapshot in removed:

@@ -1,7 +1,8 @@
 """Presents the backups of another tool as snapshots, so that other workflows need no special handling.
 
-`ExternalBackupFiles` is the only access to the other tool's store, and is read-only. It does not even probe the store's
-guarantees, because that requires a write. Deleting a snapshot deletes only its records and leaves the external file.
+All access to the other tool's store goes through `ExternalBackupFiles`, which is read-only. The store's capabilities
+are not probed, because probing requires a write. If such a snapshot is deleted, only etcd-dr's records are removed, and
+the external file is kept.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ from etcd_dr.workflows.archive import Archive
 class ExternalBackupFiles:
     """Thread-safe, read-only access to another tool's backup files under a prefix.
 
-    `may_grow` is true if partially written files are visible, as in a directory. Objects in a bucket appear atomically.
+    `may_grow` is true if files are visible while they are still being written, as in a directory. This does not happen
+    in a bucket, where objects appear atomically.
     """
 
     def __init__(self, store: ReadableStore, *, prefix: str, may_grow: bool) -> None:
@@ -57,7 +59,10 @@ class ExternalBackupFiles:
         return tuple((self._by_token or {}).values())
 
     def by_token(self, token: str) -> ListedBackupFile | None:
-        """Return the file with this token, if any. Lists the store on first use, which may raise StoreError."""
+        """Return the backup file that `token` identifies, or None if there is no such file.
+
+        If the files have not been listed yet, this method lists them, which may raise StoreError.
+        """
         if self._by_token is None:
             self.refresh()
         return self.cached_by_token(token)
@@ -89,7 +94,10 @@ class ExternalBackupFiles:
 
 
 class ExternalBackupStore:
-    """An `ObjectStore` for one cluster that reads snapshot data from external files. Closing it closes both stores."""
+    """An `ObjectStore` that reads one cluster's snapshot data from another tool's backup files.
+
+    Closing this store closes both etcd-dr's own store and the other tool's store.
+    """
 
     def __init__(self, primary: ObjectStore, files: ExternalBackupFiles, layout: ClusterLayout) -> None:
         self.files = files
@@ -111,7 +119,8 @@ class ExternalBackupStore:
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         """List the objects under `prefix`, adding a `data` entry for each external backup.
 
-        A listing of all snapshots refreshes the external files first, so that both listings are current.
+        If `prefix` covers all snapshots, the list of external files is refreshed first, so that the added entries are
+        also up to date.
         """
         if self._layout.snapshots.startswith(prefix):
             self.files.refresh()
@@ -178,7 +187,10 @@ class ExternalBackupStore:
             self._primary.close()
 
     def _split(self, key: str) -> tuple[str, str, str]:
-        """Split a key into snapshot folder, separator and relative name. All are empty for keys outside a snapshot."""
+        """Split a key into the snapshot folder, the separator and the name within that folder.
+
+        Returns three empty strings if the key is not inside a snapshot folder.
+        """
         if not key.startswith(self._layout.snapshots):
             return "", "", ""
         name, slash, rest = key.removeprefix(self._layout.snapshots).partition("/")
@@ -195,7 +207,11 @@ class ExternalBackupStore:
         return self.files.by_token(token) if may_list else self.files.cached_by_token(token)
 
     def _external_entry(self, key: str) -> StoreEntry | None:
-        """Omit the file's object lock, because it must not prevent the deletion of the snapshot's records."""
+        """Return a store entry that describes the external file that `key` refers to, or None if there is none.
+
+        The entry omits the file's Object Lock retention, so that a locked file does not prevent etcd-dr from deleting
+        its own snapshot records.
+        """
         file = self._external_file(key)
         return None if file is None else StoreEntry(key, file.size_bytes, file.modified_at)
 
@@ -203,7 +219,8 @@ class ExternalBackupStore:
 def read_ledger(archive: Archive) -> ExternalBackupLedger | None:
     """Return the ledger of external backups, or None if it is missing or invalid.
 
-    Recovery does not depend on the ledger, so the next scan can replace an invalid one. Raises StoreError.
+    The next scan can safely replace an invalid ledger, because recovery does not depend on it. Raises StoreError if the
+    store cannot be read.
     """
     with suppress(ObjectMissing, ManifestInvalid):
         return archive.read(ExternalBackupLedger, archive.layout.root + LEDGER_NAME).record

@@ -1,9 +1,11 @@
-"""Extracts the etcd database from a compressed, encrypted or archived backup file, which is never modified.
+"""Extracts the etcd database from a compressed, encrypted or archived backup, without modifying the backup.
 
-- Each layer is identified by its content and decoded to a scratch file (mode 0600). A size limit protects against
-  decompression bombs.
-- An archive must contain a single file (k3s and RKE2) or exactly one database among other files.
-- Archives and gzip record a modification time, which is more reliable than the date of a copied file.
+- Each compression, encryption or archive layer is identified by its content and decoded to a temporary file (mode
+  0600). A size limit protects against decompression bombs.
+- An archive must contain either a single file, as k3s and RKE2 backups do, or several files of which exactly one is a
+  database.
+- The modification time in an archive or gzip header is also read, because it is more reliable than the date of a file
+  that may have been copied.
 """
 
 from __future__ import annotations
@@ -88,10 +90,10 @@ class UnwrappedFile:
 def unwrap_file(
     path: Path, *, name: str, dependencies: UnwrapDependencies, limit_bytes: int = MAX_PLAIN_BYTES
 ) -> Iterator[UnwrappedFile]:
-    """Yield the database inside a file. `name` is the original file name or URL.
+    """Extract the etcd database from a backup file and yield it. `name` is the original file name or URL.
 
-    Raises UnsupportedFormat if the content is not a database, and SnapshotDamaged if a layer is corrupt or exceeds
-    `limit_bytes`.
+    Raises UnsupportedFormat if the file does not contain a database. Raises SnapshotDamaged if a compression,
+    encryption or archive layer is corrupt, or if the decoded data exceeds `limit_bytes`.
     """
     facts = parse_backup_name(name if "://" in name else os.path.abspath(name))  # noqa: PTH100 - a name, not a path
     unwrapper = _Unwrapper(name, dependencies, limit_bytes)
@@ -131,7 +133,10 @@ def unwrap_file(
 
 
 def _choose_name_facts(outside: ParsedBackupName, inside: ParsedBackupName) -> ParsedBackupName:
-    """Prefer the name with the earlier time, because a snapshot is taken before it is archived."""
+    """Choose between the parsed name of an archive (`outside`) and the parsed name of the file inside it.
+
+    The name with the earlier timestamp is preferred, because a snapshot is taken before it is archived.
+    """
     if inside.taken_at is None:
         return inside if outside == ParsedBackupName() else outside
     is_later = outside.taken_at is None or outside.is_approximate or outside.taken_at > inside.taken_at
@@ -350,7 +355,8 @@ class _Unwrapper:
             chosen = databases or [entry for entry, kind in kinds if kind is not None and kind.is_layer]
         if len(chosen) != 1:
             raise UnsupportedFormat(
-                f"the {layer.value} archive contains {format_count(len(files), 'file')}, but must contain exactly one etcd "
+                f"the {layer.value} archive contains {format_count(len(files), 'file')}, but must contain exactly one "
+                "etcd "
                 "database",
                 subject=self.name,
                 next_step=hint(
@@ -398,11 +404,12 @@ def inspect_file(
     with_usage: bool | None = False,
     check_trailer: bool | None = True,
 ) -> InspectedFile:
-    """Unwrap a database file and examine it.
+    """Extract the etcd database from a backup file and examine it.
 
-    Damage to the database is reported in the result, while errors from `unwrap_file` propagate. `check_trailer`
-    verifies the SHA-256 checksum, which `etcdutl snapshot status` does not do. If it is None, the checksum is verified
-    only for small files. See `boltdb.examine` for `with_usage`.
+    Damage to the database is reported in the result, but errors from `unwrap_file` are raised. If `check_trailer` is
+    true, the trailing SHA-256 checksum is verified, although `etcdutl snapshot status` omits this check. If
+    `check_trailer` is None, the checksum is verified only for small files. See `boltdb.examine` for the meaning of
+    `with_usage`.
     """
     with unwrap_file(path, name=str(path), dependencies=dependencies, limit_bytes=limit_bytes) as plain:
         examination = boltdb.examine(

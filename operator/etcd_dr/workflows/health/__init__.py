@@ -1,1 +1,1 @@
-"""Workflows that probe etcd members concurrently. Failed probes are returned as results instead of raised."""
+"""Workflows that probe etcd members concurrently. If a probe fails, the error is returned, not raised."""

@@ -1,7 +1,8 @@
 """Run rounds of health checks and log the results.
 
-To avoid repetition, `health.checked` is logged at the report's severity only if the findings have changed. Up to about
-80 observations are kept for rules that analyze trends.
+To avoid repeating the same warnings, the `health.checked` event uses the report's severity as its log level only if the
+findings have changed. Up to about 80 past observations of the cluster are kept, so that the health rules can analyze
+trends.
 """
 
 from __future__ import annotations
@@ -30,9 +31,15 @@ _LEVELS: Mapping[Severity, Level] = {
 }
 
 RECHECK_AFTER_SECONDS = 3.0
-"""The time between the starts of the two rounds. It allows for an election, or two writes to a critically slow disk."""
+"""The time from the start of a health check to the start of the second check that confirms its findings.
+
+This is long enough for a leader election, or for two writes to a critically slow disk.
+"""
 MAX_FIRST_CHECK_SECONDS = 4.0
-"""A slower first round is not repeated, because monitoring systems typically time out a check after ten seconds."""
+"""The longest time that a health check can take and still be repeated to confirm its findings.
+
+Slower checks are not repeated, because monitoring systems typically time out after ten seconds.
+"""
 # Pairs of (maximum age, sampling interval). Each interval divides the next, so that downsampling is stable.
 _HISTORY_RESOLUTIONS = (
     (timedelta(minutes=10), timedelta(seconds=30)),
@@ -46,10 +53,11 @@ def seconds_until_recheck(first_seconds: float) -> float:
 
 
 def add_to_history(history: Sequence[Observation], newest: Observation) -> tuple[Observation, ...]:
-    """Return the history with `newest` appended, oldest first and downsampled by age.
+    """Append `newest` to the observation history, and return the downsampled history, oldest first.
 
-    The last two observations are always kept. Observations dated after `newest` are dropped, because the clock was set
-    back and their age is unknown.
+    Older observations are kept at longer intervals, but the last two observations are always kept. If an observation
+    has a later timestamp than `newest`, it is dropped, because the clock must have been set back and its age is
+    unknown.
     """
     now = newest.taken_at
     earlier = [observation for observation in history if observation.taken_at <= now]
@@ -92,7 +100,10 @@ class HealthMonitor:
     platform: str = ""
     pods: PodsObserver | None = None
     last_round: ClusterCheck | None = field(default=None, init=False)
-    """The inputs of the last report, without the history, or None before the first round."""
+    """The data from which the last report was computed, or None before the first round.
+
+    The history of earlier observations is not included.
+    """
     _history: tuple[Observation, ...] = field(default=(), init=False)
     _peer_certificates: tuple[PeerCertificate, ...] = field(default=(), init=False)
     _peers_probed_at: datetime | None = field(default=None, init=False)
@@ -117,10 +128,10 @@ class HealthMonitor:
         return report
 
     def check(self, snapshots: SnapshotFacts | None = None, *, pause: Pause) -> HealthReport:
-        """Run a one-off health check, with a second round if the first round's findings need confirmation.
+        """Run a one-time health check, and repeat it once if its findings need to be confirmed.
 
-        Counters and histograms are cumulative, and the effects of an election or restart often disappear within
-        seconds, so some rules need two samples. Raises Cancelled if `pause` is interrupted.
+        Some health rules need two samples, because counters and histograms are cumulative, and because the effects of
+        an election or restart often disappear within seconds. Raises Cancelled if `pause` is interrupted.
         """
         report = self.run_round(snapshots)
         if not (should_recheck(report.findings) and report.seconds <= MAX_FIRST_CHECK_SECONDS):

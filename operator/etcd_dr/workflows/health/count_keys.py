@@ -1,6 +1,7 @@
 """Count the keys in an etcd cluster.
 
-Counting scans the member's index and blocks its writes, so only one member is queried, preferably a follower.
+Only one member is queried, preferably a follower, because a member blocks writes while it scans its index to count
+keys.
 """
 
 from __future__ import annotations
@@ -36,10 +37,11 @@ class KeyCounter:
     _event_prefixes: frozenset[bytes] | None = None
 
     def count(self, report: HealthReport | None = None, *, refresh_event_prefixes: bool = False) -> KeyReading:
-        """Count the keys on one member, using `report` to prefer a reachable follower.
+        """Count the keys on one member, preferably a follower that `report` shows to be reachable.
 
-        Kubernetes event prefixes are discovered on the first call and whenever `refresh_event_prefixes` is set. Raises
-        AccessDenied if the role cannot read all keys, or the last EtcdError if all attempts fail.
+        The key prefixes of Kubernetes events are discovered on the first call, and again whenever
+        `refresh_event_prefixes` is set. Raises AccessDenied if the etcd user is not allowed to read all keys. If all
+        attempts fail, the last EtcdError is raised.
         """
         health_by_endpoint = (
             {health.endpoint: health for health in report.members if health.endpoint} if report is not None else {}
@@ -87,7 +89,11 @@ class KeyCounter:
         return sum(member.count_keys(prefix=prefix, deadline=self.deadline).keys for prefix in prefixes)
 
     def _find_event_prefixes(self, member: EtcdMember) -> Iterator[bytes]:
-        """Inspect the first key under each prefix, because a Kubernetes cluster can use any prefix."""
+        """Yield the etcd key prefixes under which Kubernetes stores events.
+
+        A Kubernetes cluster can use any top-level prefix, so this method inspects the first key under each top-level
+        prefix.
+        """
         since = b""
         for _ in range(_MAX_PREFIXES):
             key = member.first_key(since=since, deadline=self.deadline)

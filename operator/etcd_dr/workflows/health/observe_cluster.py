@@ -1,8 +1,10 @@
-"""Probe all etcd members concurrently and combine the results into one observation, even if requests hang or fail.
+"""Probe all etcd members concurrently, and combine the results into one observation of the cluster.
 
-An observation takes at most one deadline, or two if it discovers a member without a configured endpoint, plus a short
-grace period. Pending requests are recorded as `etcd.timeout` failures. HashKV is never called, because it blocks the
-member's reads and writes.
+Even if requests hang or fail, the observation is returned within the per-member timeout plus a short grace period. If a
+member without a configured endpoint is discovered, probing it can double that timeout. Requests that are still pending
+at the end are recorded as `etcd.timeout` failures.
+
+HashKV is never called, because it blocks the member's reads and writes.
 """
 
 from __future__ import annotations
@@ -54,10 +56,11 @@ def _timeout_failure(deadline: float) -> Failure:
 
 @dataclass(slots=True)
 class _EndpointProbe:
-    """Probes one endpoint and holds the results, which any thread may read.
+    """Probes one endpoint and stores the results, which any thread may read.
 
-    The requests run in three threads, each with the full deadline, so that requests that hang without quorum do not
-    delay the others. If the status request fails, the host name is resolved to help match the endpoint to a member.
+    Some requests hang if the cluster has no quorum. To keep them from delaying the other requests, the probe uses three
+    threads, each with the full timeout. If the status request fails, the endpoint's host name is resolved, so that its
+    address can be matched to a member.
     """
 
     observer: ClusterObserver
@@ -273,7 +276,10 @@ class ClusterObserver:
         return probes
 
     def _unconfigured_urls(self, observation: Observation) -> list[str]:
-        """Return a client URL for each listed member that has no endpoint, or is only reached through a gRPC proxy."""
+        """Return the client URLs of the members that have not been probed directly.
+
+        These members either have no configured endpoint or were reached only through a gRPC proxy.
+        """
         if not self.options.probe_unconfigured:
             return []
         probed_urls = [observed.endpoint for observed in observation.endpoints]
@@ -285,7 +291,11 @@ class ClusterObserver:
 
 
 def _was_tried(row: ListedMember) -> bool:
-    """Count only advertised URLs, because a probe through another host name may fail on a certificate name mismatch."""
+    """Return whether a probe of one of the member's advertised client URLs has already failed.
+
+    Probes that used another host name do not count, because they may have failed only because that name is not in the
+    member's certificate.
+    """
     return any(same_host_port(tried.endpoint, url) for tried in row.failed_endpoints for url in row.member.client_urls)
 
 

@@ -1,10 +1,10 @@
 """Query the identity and current revision of each etcd member.
 
-Members are queried in parallel, each with its own deadline. Failures are recorded in the result instead of raised.
+Members are queried in parallel, each with its own timeout. Errors are recorded in the result instead of being raised.
 
-Each voter first serves a linearizable read. The read makes the member catch up, and returns a revision that the quorum
-had reached at the time of the request. Members without a configured endpoint are also queried, because they can help to
-verify a snapshot.
+A linearizable read is first sent to each voting member. This read forces the member to catch up with the leader, and
+returns a revision that a quorum had reached at the time of the request. Members without a configured endpoint are also
+queried, because they can help to verify a snapshot.
 """
 
 from __future__ import annotations
@@ -127,9 +127,9 @@ def observe_members(
 def _query_member(endpoint: str, member: EtcdMember, *, deadline: float) -> _MemberResponse:
     """Query a member's revision, status and member list. Raises EtcdError on failure.
 
-    A denied read shows that the cluster has quorum (see `domain/members/quorum.py`), but is still raised. A user who
-    cannot read a key also cannot call Snapshot or HashKV, which require the root role (etcd's api/v3rpc/maintenance.go,
-    isPermitted).
+    If the member denies the linearizable read, AccessDenied is raised, even though the denial proves that the cluster
+    has quorum (see `domain/members/quorum.py`). Continuing would be pointless, because a user who cannot read a key
+    also lacks the root role that Snapshot and HashKV require (etcd's api/v3rpc/maintenance.go, isPermitted).
     """
     read_revision = None
     try:
@@ -147,7 +147,10 @@ def _query_member(endpoint: str, member: EtcdMember, *, deadline: float) -> _Mem
 
 
 def _list_through_proxy(proxy: EtcdMember, *, deadline: float) -> MemberList | None:
-    """Return the member list if the proxy forwards it, which it does only with an empty --advertise-client-url."""
+    """Request the member list through a gRPC proxy, and return None if the request fails.
+
+    The proxy forwards this request to the cluster only if its --advertise-client-url flag is empty.
+    """
     try:
         return proxy.member_list(linearizable=False, deadline=deadline)
     except EtcdError:
@@ -157,7 +160,10 @@ def _list_through_proxy(proxy: EtcdMember, *, deadline: float) -> MemberList | N
 def _refresh_if_lagging(
     observed: ObservedMember, quorum_revision: int | None, connections: Mapping[str, EtcdMember], *, deadline: float
 ) -> ObservedMember:
-    """Refresh the status of a member that lags the quorum revision, because it may not have had time to catch up."""
+    """Query a member's status again if it is behind `quorum_revision`, and return the updated observation.
+
+    The member may not have had time to catch up before the first query.
+    """
     for _ in range(_CATCH_UP_TRIES):
         if observed.status is None or quorum_revision is None or observed.revision >= quorum_revision:
             break

@@ -1,9 +1,10 @@
-"""Read the etcd StatefulSet concurrently with each health check round.
+"""Read the etcd StatefulSet in the background while each health check runs.
 
-A round never depends on the Kubernetes API. If the API is slower than the members, the round waits briefly and then
-uses the previous result, unless that result is stale.
+A health check can always finish without the Kubernetes API. If the API responds more slowly than the etcd members, the
+check waits briefly and then uses the previously read state of the StatefulSet, unless that state is stale.
 
-Listing PersistentVolumes is a cluster-wide request, so it is repeated only every ten minutes or when the PVCs change.
+PersistentVolumes are listed only every ten minutes or when the PVCs change, because listing them is a cluster-wide
+request.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The journals and the lock of recoveries. Workflows other than recovery also read them."""
+"""Access to the recovery journals and the recovery lock, which other workflows also read."""

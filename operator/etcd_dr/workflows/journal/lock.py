@@ -44,8 +44,9 @@ def read_lock(archive: Archive) -> RecoveryLock | None:
 def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool = False) -> AcquiredRecoveryLock:
     """Acquire the recovery lock, or return it if the caller already holds it.
 
-    The holder is identified by user and state directory. Another holder's lock can be taken only for the same recovery,
-    and only with `take_over`. Raises RecoveryLocked otherwise, and StoreError if the store is unavailable.
+    A lock holder is identified by its user and state directory. If someone else holds the lock, RecoveryLocked is
+    raised, unless `take_over` is set and the lock belongs to the same recovery. Raises StoreError if the store is
+    unavailable.
 
     The lock is held until the recovery finishes or is aborted. It never expires, because the recovery may be waiting
     for a manual step.
@@ -64,9 +65,10 @@ def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool =
 
 
 def release_lock(archive: Archive, recovery_id: str) -> bool:
-    """Release the lock if it belongs to the given recovery, and return whether it did.
+    """Release the recovery lock if the given recovery holds it, and return whether the lock was released.
 
-    If Object Lock or missing permissions prevent deletion, the lock is marked as released instead. Raises StoreError.
+    The lock record is normally deleted. If S3 Object Lock or a missing permission prevents the deletion, the record is
+    marked as released instead. Raises StoreError on other store failures.
     """
     current = read_lock(archive)
     key = lock_key(archive.layout)

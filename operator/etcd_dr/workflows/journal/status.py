@@ -44,13 +44,15 @@ _MAX_JOURNAL_ENTRIES = 2_000
 
 
 def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: RecoveryLock | None = None) -> str | None:
-    """Return the recovery ID that matches `id_prefix`, or by default the ID of the only unfinished recovery.
+    """Return the ID of the recovery that matches `id_prefix`, or of the only unfinished recovery by default.
 
-    A prefix without a unique match is returned unchanged. If no journal is unfinished, the recovery that holds `lock`
-    is selected, because it was interrupted before saving its plan or report. Return None if all recoveries are
-    complete.
+    If `id_prefix` does not match exactly one recovery, it is returned unchanged. If `id_prefix` is None, these special
+    cases apply:
 
-    Without a prefix, raises RecoveryError if there are no recoveries or several are unfinished.
+    - If no journal is unfinished but a recovery holds `lock`, that recovery is selected, because it was interrupted
+      before it saved its plan or report.
+    - If all recoveries are complete, None is returned.
+    - If there are no recoveries, or several are unfinished, RecoveryError is raised.
     """
     recovery_ids = list(journal.recovery_ids())
     if id_prefix is not None:
@@ -81,7 +83,10 @@ def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: Re
 
 
 def _is_unfinished(journal: JournalStore, recovery_id: str) -> bool:
-    """A damaged journal counts as unfinished, so that the user sees it."""
+    """Return whether a recovery is unfinished according to its journal.
+
+    If the journal is damaged, the recovery counts as unfinished, so that the user notices the problem.
+    """
     try:
         return not JournalProgress.of(journal.entries(recovery_id)).state.is_terminal
     except JournalDamaged:
@@ -110,7 +115,7 @@ def read_recoveries(journal: JournalStore, *, archive: Archive | None) -> tuple[
 
 
 def last_restored_snapshot(journal: StoreJournal) -> RecoveredSnapshot | None:
-    """Return the snapshot of the last successful restore, skipping damaged and untrusted journals."""
+    """Return the snapshot that the last successful restore used, ignoring damaged and untrusted journals."""
     for recovery_id in reversed(journal.recovery_ids()[-_MAX_SEARCHED_RECOVERIES:]):
         with suppress(JournalDamaged, ManifestInvalid, ManifestVersionUnknown, RecoveryNotVouched, ObjectMissing):
             entries = journal.entries(recovery_id)
@@ -132,11 +137,14 @@ def _try_read_lock(archive: Archive | None) -> RecoveryLock | None:
 
 
 class RecoveryMonitor:
-    """Tracks a cluster's current recovery by polling the store. Can be called from any thread.
+    """Tracks a cluster's current recovery by polling the store. It can be called from any thread.
 
-    The current recovery is the lock holder, or else the newest recovery with a journal. Completed recoveries are
-    cached, so an idle poll costs two requests. A damaged journal or lock is reported as a state instead of an error.
-    Completed and damaged recoveries are reported for one day.
+    The current recovery is the recovery that holds the recovery lock. If the lock is not held, it is the newest
+    recovery that has a journal. Completed recoveries are cached, so each poll needs only two requests while no recovery
+    is running.
+
+    If a journal or the lock is damaged, the monitor reports this in the recovery's state instead of raising an error.
+    Recoveries that are complete or have damaged records stop being reported after one day.
     """
 
     def __init__(self, archive: Archive) -> None:

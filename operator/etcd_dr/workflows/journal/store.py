@@ -1,14 +1,18 @@
-"""Recovery journals, which are written locally and mirrored to the store so that any machine can resume a recovery.
+"""Recovery journals, which are saved locally and mirrored to the store.
 
-- An entry is committed once it is stored locally. Entries are mirrored in order, with exponential backoff after a store
-  error so that an outage does not delay every step.
-- The plan must be saved in both locations, because a recovery cannot be resumed from the store without it.
-- Opening a journal synchronizes the two copies. Copies that have diverged are never merged, and raise JournalDamaged.
-- Plans and entries are written with put-if-absent. An identical existing record counts as success, because a response
-  may have been lost. Without conditional writes, a concurrent writer can go undetected
-  (docs/how-to/resume-a-recovery.md).
-- Plans and entries control actions on the nodes, so they are signed in the store. Local records are always trusted. A
-  record that exists only in the store needs a trusted signature, unless the user explicitly trusts the recovery ID.
+The copy in the store allows any machine to resume a recovery.
+
+- An entry is committed once it is stored locally. Entries are mirrored in order. After a store error, mirroring is
+  retried with exponential backoff, so that an outage does not delay every recovery step.
+- The recovery plan must be saved in both locations, because a recovery cannot be resumed from the store without it.
+- The two copies are synchronized when a journal is opened. If they have diverged, JournalDamaged is raised, and they
+  are not merged.
+- Plans and entries are written with put-if-absent. If an identical record already exists, the write counts as
+  successful, because the response to an earlier attempt may have been lost. If the store does not support conditional
+  writes, a concurrent writer can go undetected (docs/how-to/resume-a-recovery.md).
+- Plans and entries in the store are signed, because they control actions on the nodes. Local records are always
+  trusted. A record that exists only in the store needs a trusted signature, unless the user explicitly trusts the
+  recovery ID.
 """
 
 from __future__ import annotations
@@ -66,8 +70,9 @@ OnEntry = Callable[[JournalEntry], object]
 class MirroredJournal:
     """A JournalStore that writes to a local journal and mirrors it to a remote journal.
 
-    Reads synchronize the two journals unless `read_only` is set. Before records are copied from the mirror,
-    `require_trusted` is called with the recovery ID and their entry numbers (0 for the plan). It raises to reject them.
+    Unless `read_only` is set, the two journals are synchronized when they are read. Before records are copied from the
+    remote journal, `require_trusted` is called with the recovery ID and the records' entry numbers, where 0 denotes the
+    plan. The callback can reject the records by raising an exception.
     """
 
     def __init__(
@@ -102,7 +107,10 @@ class MirroredJournal:
         self._local.create(plan)
 
     def append(self, entry: JournalEntry) -> None:
-        """Save the entry locally and try to mirror it. Raises Busy if either journal has a conflicting entry."""
+        """Append an entry to the local journal, and try to copy it to the remote journal.
+
+        Raises Busy if either journal already has a conflicting entry.
+        """
         with self._mutex:
             self._local.append(entry)
             self._unmirrored.append(entry)
@@ -403,7 +411,8 @@ def require_plan(recovery_id: str, journal: JournalStore) -> Plan:
     plan = journal.plan(recovery_id)
     if plan is None:
         raise RecoveryError(
-            f"recovery not found in {journal.location} (known recoveries: {', '.join(journal.recovery_ids()) or 'none'})",
+            f"recovery not found in {journal.location} (known recoveries: "
+            f"{', '.join(journal.recovery_ids()) or 'none'})",
             subject=f"recovery {recovery_id}",
             next_step=hint("List the recoveries:", ShellCommand("etcd-dr recover status")),
         )

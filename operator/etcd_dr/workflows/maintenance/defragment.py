@@ -1,13 +1,15 @@
 """Defragment etcd members one at a time, following the rules in `domain/maintenance/plan.py`.
 
-1. Check the members and the store, then the disk space and liveness probe of the next member.
+1. Check the members and the store. Then check the disk space and liveness probe of the next member to defragment.
 2. Find an endpoint for that member, and wait for any compaction to finish.
-3. Record the defragmentation in the store, then check the members and the store again. Recoveries and scheduled
-   snapshots also write their lock or claim before they read this record, so at least one side detects a race.
-4. Defragment the member and record the result. After a timeout, the record stays in progress, because the member may
-   still be defragmenting.
+3. Record in the store that a defragmentation is in progress, and then check the members and the store again. Recoveries
+   and scheduled snapshots likewise write their lock or claim before they read this record. If two operations start at
+   the same time, at least one of them therefore detects the other.
+4. Defragment the member and record the result. If the request times out, the defragmentation remains marked as in
+   progress, because it may still be running on the member.
 
-The caller must prevent concurrent snapshots and key counts in the same process (see `operator/defragmentation.py`).
+The caller must ensure that the same process does not take snapshots or count keys during a defragmentation (see
+`operator/defragmentation.py`).
 """
 
 from __future__ import annotations
@@ -67,8 +69,9 @@ class DefragmentClient(Protocol):
 class MaintenancePorts:
     """The dependencies of `Defragmenter`.
 
-    `check_cluster` queries all members. `open_admin` takes an endpoint and a member ID, and returns a connection pinned
-    to that member. If `archive` is None, results are not recorded and other processes cannot be detected.
+    `check_cluster` queries all members. `open_admin` takes an endpoint and a member ID, and returns a connection that
+    sends requests only to that member. If `archive` is None, results are not recorded in the store, and conflicting
+    operations in other processes cannot be detected.
     """
 
     context: Context
@@ -105,9 +108,10 @@ class Defragmenter:
         return replace(plan, blocker=obstacle, free_bytes=limits.free_bytes)
 
     def defragment_all(self, on_done: Callable[[Defragmentation], object]) -> DefragmentationBlocker | None:
-        """Defragment all due members in turn. Return the obstacle that stopped the run, or None on success.
+        """Defragment all members that need it, one at a time.
 
-        Temporary obstacles are retried for about two minutes.
+        Returns None on success, or the problem that blocked the run. If a problem is temporary, the method keeps
+        retrying for about two minutes.
         """
         retries = 0
         while True:
@@ -130,7 +134,11 @@ class Defragmenter:
             self.ports.pause(_PAUSE_SECONDS)  # Let the member catch up, and let any waiting snapshot start.
 
     def defragment_next(self) -> Defragmentation | DefragmentationBlocker | None:
-        """Defragment the next member. Return the result, an obstacle that prevented it, or None if no member is due."""
+        """Defragment the next member that needs it, and return the result.
+
+        Returns a `DefragmentationBlocker` if a problem prevents the defragmentation, or None if no member needs to be
+        defragmented.
+        """
         cluster, plan = self._check_and_plan()  # Step 1
         plan = self._check_node(cluster, plan)
         if plan.blocker is not None or not plan.due:
@@ -172,7 +180,11 @@ class Defragmenter:
         return self._defragment(replace(plan.due[0], endpoint=endpoint), attempt, member_ids=member_ids)  # Step 4
 
     def _find_endpoint(self, cluster: ClusterCheck, member: PlannedDefragmentation) -> str:
-        """Return the planned endpoint, or the member's advertised URL if the endpoint now routes to other members."""
+        """Return the endpoint through which to defragment the member.
+
+        This is normally the endpoint in the plan. If that endpoint now routes to other members, the member's advertised
+        client URL is used instead.
+        """
         try:
             with connect_to_member(self.ports.connector, member.endpoint, member.member_id) as connection:
                 connection.status(deadline=_LIMITS.call_deadline)
@@ -217,7 +229,10 @@ class Defragmenter:
     def _check_and_plan(
         self, current_attempt: Defragmentation | None = None
     ) -> tuple[ClusterCheck, DefragmentationPlan]:
-        """Check the cluster and create a plan. The store is read last, to detect the most recent conflicts."""
+        """Check the cluster and create a defragmentation plan.
+
+        The store is read last, so that conflicting operations are detected even if they have only just started.
+        """
         cluster = self.ports.check_cluster()
         record = self._read_record()
         finished = [int(previous.member_id, 16) for previous in self.done]
@@ -249,7 +264,8 @@ class Defragmenter:
             for upload in archive.store.unfinished_uploads(archive.layout.snapshots):
                 if abs(now - upload.started_at) < _MAX_UPLOAD_AGE:
                     yield snapshot_blocker(
-                        f"a snapshot upload is still in progress (started {format_time_ago(upload.started_at, now=now)})"
+                        "a snapshot upload is still in progress (started "
+                        f"{format_time_ago(upload.started_at, now=now)})"
                     )
 
     def _defragmentation_conflict(self, other: Defragmentation) -> DefragmentationBlocker:

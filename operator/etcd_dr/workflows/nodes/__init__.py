@@ -1,1 +1,1 @@
-"""Read-only discovery and inspection of control-plane nodes, and their comparison with snapshots."""
+"""Read-only workflows that discover control-plane nodes, inspect them and compare them with snapshots."""

@@ -1,4 +1,4 @@
-"""Checks that this machine can log in to the nodes, which every recovery requires."""
+"""Checks that this machine can log in to the nodes, because every recovery requires access to them."""
 
 from __future__ import annotations
 

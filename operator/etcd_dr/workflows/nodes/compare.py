@@ -1,12 +1,13 @@
 """Compare a snapshot with the environment that it would be restored into.
 
-- Comparisons are read-only and have timeouts. A failed comparison is logged and does not prevent planning. The rules
-  that interpret the differences are in `domain/nodes/environment.py`.
+- Comparisons are read-only and have timeouts. If a comparison fails, the error is logged and the recovery can still be
+  planned. The rules that interpret the differences are in `domain/nodes/environment.py`.
 - Nodes are read concurrently. Unreachable nodes and unreadable files are skipped. A missing file is treated as matching
   the snapshot, because a recovery restores it.
-- The expected values come from the snapshot's manifest. If a key is available, companion files are decrypted for older
-  snapshots, and to compare EncryptionConfiguration keys, which are never recorded in a manifest.
-- Private keys are read from the nodes only if snapshots already include them.
+- The expected values come from the snapshot's manifest. Older manifests lack these values, and no manifest contains the
+  EncryptionConfiguration keys. In these cases, the values are read from the snapshot's companion files if a decryption
+  key is available.
+- Private keys are read from the nodes only if those keys are already being backed up with snapshots.
 """
 
 from __future__ import annotations
@@ -58,7 +59,11 @@ _PARALLEL_NODES = 8
 def find_machines(
     kubernetes_state: StaleKubernetesState, control_plane: ControlPlane | None
 ) -> tuple[MachineIdentity, ...]:
-    """Identify the configured nodes, contacting them only if a node in the snapshot matches no configured name."""
+    """Return the identity of each configured node.
+
+    If every Kubernetes node in the snapshot matches the name of a configured node, the names are sufficient and the
+    nodes are not contacted.
+    """
     if control_plane is None:
         return ()
     machines = tuple(MachineIdentity(frozenset({node.name}), was_inspected=True) for node in control_plane.nodes)
@@ -82,7 +87,10 @@ def _identify_machine(node: InspectableNode) -> MachineIdentity:
 
 
 def describe_companions(files: Iterable[CompanionFile], context: Context) -> tuple[NodeFingerprints, ...]:
-    """Return the non-secret metadata of companion files, grouped by node. On any error, log it and return nothing."""
+    """Return the non-secret metadata of the companion files, grouped by node.
+
+    If an error occurs, it is logged and an empty tuple is returned.
+    """
     by_origin: dict[str, dict[str, bytes]] = {}
     for file in files:
         origin, path = parse_name(file.name)
@@ -167,7 +175,11 @@ def _read_node(
     key_files: Sequence[str],
     environment: RestoreEnvironment,
 ) -> _NodeFileContents | None:
-    """Return None if the node is unreachable. `key_files` is used if the API server's flags are unknown."""
+    """Read the files on a node that will be compared with the snapshot. Return None if the node is unreachable.
+
+    The paths of the EncryptionConfiguration files are taken from the API server's flags. If those flags are unknown,
+    the paths in `key_files` are used.
+    """
     bodies: dict[str, bytes] = {}
     absent = set(environment.replaced_files.get(node.name, ()))
     unreadable: set[str] = set()
@@ -253,9 +265,9 @@ def _compare_keys(
 class RestoreEnvironment:
     """The environment that a snapshot would be restored into.
 
-    `control_plane` is None if node access is not configured. `decoder` may raise if no key is available. If
-    `restores_database` is False, only companion files are compared. `replaced_files` maps each node to the paths that
-    will be overwritten with the snapshot's files.
+    `control_plane` is None if node access is not configured. Calling `decoder` may raise an error if no decryption key
+    is available. If `restores_database` is False, only the companion files are compared. `replaced_files` maps each
+    node to the paths that will be overwritten with the snapshot's files.
     """
 
     target: Target

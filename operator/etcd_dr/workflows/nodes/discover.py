@@ -1,10 +1,11 @@
 """Discover a cluster's nodes if they are not listed in the configuration.
 
-1. If the user specified nodes, use them and contact no other node.
-2. Otherwise, start with the local host if it runs a member, and with the live member list.
-3. If the live list is unavailable or incomplete, add the members in the newest snapshot's manifest. The store's content
-   can be forged, so these addresses are contacted only after the user confirms them.
-4. Inspect the nodes. This provides a client certificate, so try to read the live member list again.
+1. If the user specified nodes, use them and do not contact any other node.
+2. If the user specified no nodes, start with the members that the running cluster reports. Include the local host if it
+   runs a member.
+3. If the live member list is unavailable or incomplete, add the members from the newest snapshot's manifest. These
+   addresses are contacted only after the user confirms them, because data in the store can be forged.
+4. Inspect the nodes. Then try to read the live member list again, using the client certificate found on the nodes.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ from etcd_dr.hints import hint
 from etcd_dr.ports.discovery import NodeInspector
 
 ConfirmNodes = Callable[[Sequence[DiscoveredNode], Sequence[DiscoveredNode]], None]
-"""A callback that receives all nodes and the subset found in the store, and raises unless the user approves them."""
+"""A callback that asks the user to approve the discovered nodes, and raises an error if the user does not.
+
+The first argument lists all nodes, and the second lists the nodes whose addresses came from the store.
+"""
 _PARALLEL_LOGINS = 8
 
 
@@ -47,9 +51,9 @@ class NodeDiscoveryResult:
 
 
 def discover_from_this_host(inspector: NodeInspector, *, endpoints: Sequence[str]) -> NodeDiscoveryResult:
-    """Return this host and the other members of its cluster, without logging in to them.
+    """Discover this host and the other nodes of its etcd cluster, without logging in to the other nodes.
 
-    The result is empty if this host runs no member of the cluster at the configured `endpoints`.
+    The result is empty unless this host runs a member of the cluster that the configured `endpoints` point to.
     """
     local = inspector.inspect_this_host()
     if local is None or not _is_member(local, endpoints, inspector):

@@ -1,6 +1,7 @@
 """Concurrent, read-only inspection of nodes and etcd members for the `doctor` command.
 
-- An inspection returns shortly after its deadline at the latest, and reports unfinished queries as failures.
+- An inspection never runs much longer than its timeout. Queries that have not finished by then are reported as
+  failures.
 - On Talos, each query has its own thread, so that a hung query does not block the others.
 - The keys of `TALOS_QUERIES` must match the field names of `TalosReport`.
 """
@@ -103,9 +104,10 @@ class EtcdCheckOptions:
 
 @dataclass(frozen=True, slots=True)
 class EtcdCheckRunner:
-    """Runs the etcd health checks in one thread, while other threads may call `latest`.
+    """Runs the etcd health checks in one thread. Other threads can call `latest` to get the current result.
 
-    Other queries should wait for `first_check_done`, because their load would distort the members' measured latency.
+    Other queries to the nodes should wait for `first_check_done`, because the extra load would distort the latency that
+    the health check measures.
     """
 
     options: EtcdCheckOptions
@@ -116,7 +118,10 @@ class EtcdCheckRunner:
     _observations: list[Observation] = field(default_factory=list)
 
     def run(self, *, until: float) -> None:
-        """Run a health check, and repeat it if necessary and possible before the monotonic time `until`."""
+        """Run a health check, and repeat it if its findings need to be confirmed and enough time remains.
+
+        `until` is the deadline on the monotonic clock.
+        """
         try:
             self._observations.append(self.options.observe())
         finally:
@@ -214,17 +219,21 @@ def _log_query(service: str) -> TalosQuery:
 
 
 def _read_machined_log(node: TalosNode, timeout: float) -> str:
-    """Return the machined log without the lines about API calls.
+    """Return the log of the Talos `machined` service, without the lines about API calls.
 
-    The entire log is read because API calls dominate it. The console dashboard alone makes 100 calls per minute, and
-    each logs three lines (internal/pkg/dashboard, pkg/grpc/middleware).
+    The entire log is read, rather than only its end, because most of its lines are about API calls. The console
+    dashboard alone makes 100 calls per minute, and each call produces three lines (internal/pkg/dashboard,
+    pkg/grpc/middleware).
     """
     lines = node.logs("machined", lines=-1, deadline=timeout).splitlines()
     return "\n".join(line for line in lines if not _API_CALL_LOG_LINE.match(line))
 
 
 def _read_data_state(node: TalosNode, timeout: float) -> DataState:
-    """Return the state of the etcd data directory. Any file counts as data, because it would block a bootstrap."""
+    """Return the state of the etcd data directory on a Talos node.
+
+    Any file in the directory counts as data, because any file would prevent Talos from bootstrapping etcd.
+    """
     top = node.list_directory(talos.DATA_DIRECTORY, deadline=timeout)
     if not top:
         return DataState(talos.DATA_DIRECTORY, exists=top is not None)
@@ -281,12 +290,12 @@ def examine_talos(
     snapshots: SnapshotFacts | None = None,
     is_complete: bool = True,
 ) -> TalosObservation:
-    """Inspect the Talos nodes concurrently, taking little more than `deadline` seconds in total.
+    """Inspect the Talos nodes concurrently, and return the results within about `deadline` seconds.
 
-    The health check measures latency, so it runs after connecting and before the other queries. Querying Kubernetes
-    requires `open_api` and os:admin.
+    Because the etcd health check measures latency, it runs after the connections are established and before the other
+    queries start. Kubernetes is queried only if `open_api` is given and the client has the `os:admin` role.
 
-    `roles` are the client's roles in the talosconfig. `is_complete` is True if `addresses` includes all known nodes.
+    `roles` lists the client's roles in the talosconfig. `is_complete` is True if `addresses` includes all known nodes.
     """
     tasks = Lanes(clock, limit=_MAX_TASKS_PER_NODE * (len(addresses) + 1))
     until = clock.monotonic() + deadline + _GRACE_SECONDS
@@ -432,7 +441,10 @@ class _TalosClusterInspection:
     unreachable_workers: set[str] = field(default_factory=set)
 
     def query_kubernetes(self) -> None:
-        """Try each node's API server directly until one responds, because the cluster endpoint may be down."""
+        """Read the Kubernetes status from the first node whose API server responds.
+
+        Each API server is contacted directly, because the shared cluster endpoint may be down.
+        """
         if self.open_api is None:
             return
         for inspection in self.inspections:

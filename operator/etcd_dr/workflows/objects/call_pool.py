@@ -20,10 +20,11 @@ class CompletedCall(NamedTuple, Generic[Key, Result]):
 
 
 class CallPool(Generic[Key, Result]):
-    """Runs a function concurrently for many keys, without letting slow calls block the others.
+    """Calls a function concurrently for many keys, without letting slow calls block the others.
 
-    If no call finishes for `slow_seconds`, the running calls stop counting toward `concurrency`. The workers are daemon
-    threads, so an unresponsive server cannot delay exit after Ctrl-C. Only `wake` is thread-safe.
+    If no call finishes within `slow_seconds`, the running calls no longer count toward the `concurrency` limit, so that
+    new calls can start. The workers are daemon threads, so an unresponsive server cannot delay the process's exit after
+    Ctrl-C. `wake` is the only thread-safe method.
     """
 
     def __init__(self, call: Callable[[Key], Result], *, concurrency: int, slow_seconds: float) -> None:

@@ -1,10 +1,11 @@
 """Read key history from an etcd member's data directory, or from a copy of it.
 
-This module never writes to the directory or takes a lock, so the member can keep running. An active database is first
-copied between two transactions, because bbolt reuses pages that only older transactions reference (freelist.go,
-release). The database is read before the write-ahead log (WAL), so that the WAL is the newer of the two.
+This module never writes to the directory or takes a lock, so the member can keep running. If the database is in use, it
+is first copied while no transaction is writing to it. The copy is needed because bbolt reuses pages that only older
+transactions reference (freelist.go, release). The database is read before the write-ahead log (WAL), so that the WAL is
+at least as recent as the database.
 
-If either the database or the WAL is unusable, the other is read alone and the user is warned.
+If either the database or the WAL is unusable, only the usable one is read, and the user is warned.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ from etcd_dr.workflows.objects.sources import OpenDatabase
 from etcd_dr.workflows.objects.wal_history import MemberWal, WalHistory, exempt_from_gc, list_wal_files, open_wal
 
 _IDLE_THRESHOLD = timedelta(minutes=1)
-"""A database that is unmodified for this long is assumed to be unused, because Kubernetes writes every few seconds."""
+"""The time without modifications after which a database is assumed not to be in use.
+
+A running Kubernetes cluster writes to its database every few seconds.
+"""
 _MIN_COPY_ATTEMPTS = 2
 _MAX_COPY_ATTEMPTS = 20
 _MAX_COPIED_BYTES = 1 << 30
@@ -177,9 +181,11 @@ class DatabaseAtRest:
 
 @contextmanager
 def database_at_rest(path: Path, *, scratch: ScratchSpace, context: Context) -> Iterator[DatabaseAtRest]:
-    """Yield the database itself if it is idle, or else a temporary copy taken between two transactions.
+    """Yield a database file that can be read without being modified concurrently.
 
-    If the member writes during every attempt, the last copy is yielded anyway. Callers must check its integrity.
+    If the database at `path` is idle, it is yielded directly. If a member is using it, a temporary copy is made between
+    two transactions. If the member writes during every copy attempt, the last copy is yielded anyway, so callers must
+    check the file's integrity.
     """
     if context.clock.now() - _modified_at(path) > _IDLE_THRESHOLD:
         yield DatabaseAtRest(path)

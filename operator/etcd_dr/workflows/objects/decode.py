@@ -46,7 +46,11 @@ class DecodedObject:
 
 
 def show_object(stored: StoredObject, server: ObjectServer | None, *, token: str) -> DecodedObject:
-    """Decode a stored object, falling back to protobuf field numbers. `token` makes the names in dry runs unique."""
+    """Decode a stored Kubernetes object for display, using a dry run on the API server if necessary.
+
+    If the field names cannot be determined, protobuf field numbers are shown instead. `token` is used to generate
+    unique object names for the dry runs.
+    """
     try:
         return _decode(stored, server, token=token)
     except MalformedProtobuf as error:
@@ -77,9 +81,10 @@ def _decode(stored: StoredObject, server: ObjectServer | None, *, token: str) ->
 
 
 def _decode_with_server(stored: StoredObject, server: ObjectServer, *, token: str) -> KubernetesObject:
-    """Decode an object with a dry run. The caller removes the fields that the dry run adds.
+    """Decode a stored object by sending it to the API server in a dry run.
 
-    A deleted object is created in a substitute namespace, because its own namespace may no longer exist.
+    If the object has been deleted, the dry run creates it in a substitute namespace, because its original namespace may
+    no longer exist. The caller must remove the fields that the server adds to the result.
     """
     resource = server.resources().for_object(stored)
     served = convert_to_served_version(stored, resource) if resource is not None else None
@@ -104,7 +109,10 @@ def _decode_with_server(stored: StoredObject, server: ObjectServer, *, token: st
 def _decode_by_create(
     stored: StoredObject, resource: ApiResource, server: ObjectServer, token: str, namespace: str
 ) -> KubernetesObject:
-    """Decode an object with a dry-run create. Its metadata can be decoded locally, so a placeholder is sent."""
+    """Decode a stored object by sending it to the API server in a dry-run create request.
+
+    The request contains placeholder metadata, because the real metadata can be decoded locally.
+    """
     target_namespace = namespace if stored.namespace else ""
     if stored.builtin_kind == "Job":
         stored = with_temporary_name(stored, token=token, namespace=namespace)
@@ -123,9 +131,10 @@ def _placeholder_metadata(token: str, namespace: str) -> bytes:
 def _decode_pod(
     stored: StoredObject, _: ApiResource, server: ObjectServer, token: str, namespace: str
 ) -> KubernetesObject:
-    """Decode a pod as a PodTemplate.
+    """Decode a stored pod by sending it to the API server as a PodTemplate.
 
-    Creating an actual pod would require its ServiceAccount and PriorityClass, and would inject a new token.
+    If it were sent as a Pod, its ServiceAccount and PriorityClass would have to exist, and the server would inject a
+    new service account token.
     """
     resource = server.resources().for_kind("", "PodTemplate")
     if resource is None:
@@ -141,7 +150,10 @@ def _decode_pod(
 def _decode_job(
     stored: StoredObject, resource: ApiResource, server: ObjectServer, token: str, namespace: str
 ) -> KubernetesObject:
-    """Decode a Job and restore its original selector and labels, which the server derives from the UID and name."""
+    """Decode a stored Job with a dry run, and copy its original selector and labels into the result.
+
+    The dry run returns different values for these fields, because the server derives them from the Job's UID and name.
+    """
     document = _decode_by_create(stored, resource, server, token, namespace)
     labels = stored.body.entries(SPEC, TEMPLATE, METADATA, LABELS)
     match_labels = stored.body.entries(SPEC, ObjectField(4, "selector"), ObjectField(1, "matchLabels"))
@@ -153,9 +165,9 @@ def _decode_job(
 def _decode_service(
     stored: StoredObject, resource: ApiResource, server: ObjectServer, token: str, namespace: str
 ) -> KubernetesObject:
-    """Decode a Service, omitting its addresses if they are unavailable.
+    """Decode a stored Service, omitting its addresses if they are no longer available in the cluster.
 
-    Conflicts are checked explicitly, because older API servers do not detect them in a dry run.
+    This function checks for address conflicts itself, because older API servers do not detect them in a dry run.
     """
     if not _has_address_conflict(stored, resource, server):
         try:
@@ -194,7 +206,11 @@ _DECODERS_BY_KIND = {"Job": _decode_job, "Pod": _decode_pod, "Service": _decode_
 def _decode_by_replace(
     stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer
 ) -> KubernetesObject:
-    """Decode the status separately through its subresource, because an update returns the live status."""
+    """Decode a stored object by sending it to the API server as a dry-run update of the live object.
+
+    The status is decoded with a second request to the status subresource, because a normal update returns the live
+    status instead of the stored status.
+    """
     for _ in range(MAX_CONFLICT_ATTEMPTS):
         document, live = dry_run_replace(stored, live, resource, server)
         document = {name: value for name, value in document.items() if name != "status" and value is not None}

@@ -1,4 +1,7 @@
-"""Prepare an object restore for the user to confirm, and report expected objects that the plan omits."""
+"""Prepare a plan for restoring Kubernetes objects, which the user then confirms.
+
+This module also reports objects that the user may expect to be restored but that are not in the plan.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,10 @@ from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, live_system_uid
 from etcd_dr.workflows.objects.sources import MAX_SEARCHED_SNAPSHOTS, HistoryWindow, ObjectSources, find_past_objects
 
 _CONTAINER_KINDS = {"namespaces": "namespace", CRD_RESOURCE: "crd"}
-"""The command-line KIND of each resource whose KIND/NAME argument also selects the objects that it contains."""
+"""Maps each resource type that contains other objects to its KIND on the command line.
+
+For these types, a KIND/NAME argument also selects the contained objects.
+"""
 _PULL_SECRETS = ObjectField(3, "imagePullSecrets")
 FindObjects = Callable[[ObjectSelector], MatchedObjects]
 _MISSING_OBJECT_ACTIONS = (ObjectAction.CREATE, ObjectAction.ASK)
@@ -38,10 +44,14 @@ _MISSING_OBJECT_ACTIONS = (ObjectAction.CREATE, ObjectAction.ASK)
 def find_missing_contents(
     plan: Sequence[PlannedObject], matches: MatchedObjects, *, server: ObjectServer, find: FindObjects
 ) -> dict[str, tuple[StoredObject, ...]]:
-    """Return the missing objects that the plan omits from a restored namespace or CRD, keyed by its KIND/NAME argument.
+    """Return the deleted objects that belong to a restored namespace or CRD but are not in the plan.
 
-    A selector can match a namespace or CRD without its contents, which would restore it empty. Deletions from a
-    surviving namespace are assumed to be intentional. `find` must search the source of `matches`.
+    A selector can match a namespace or CRD without matching its objects, so that the namespace or CRD would be empty
+    after the restore. If a namespace itself was never deleted, deletions within it are assumed to be intentional and
+    are not reported.
+
+    The result is keyed by the KIND/NAME argument that selects the namespace or CRD. `find` must search the same source
+    that `matches` came from.
     """
     selected = {stored.identity for stored in matches.objects}
     emptied = [
@@ -90,9 +100,9 @@ class UnmatchedSelectors(NamedTuple):
 def find_unmatched(
     matches: MatchedObjects, selection: ObjectSelector, *, server: ObjectServer, is_undo: bool
 ) -> UnmatchedSelectors:
-    """Return the requested namespaces and names that matched no object in the source.
+    """Return the requested namespaces and names that did not match any object in the restore source.
 
-    If `is_undo` is set, objects that still exist are not reported, because they have no deletion to undo.
+    If `is_undo` is set, objects that still exist in the cluster are not reported, because there is no deletion to undo.
     """
     matched_namespaces = {stored.namespace for stored in matches.objects}
     matched_namespaces |= {stored.name for stored in matches.objects if stored.builtin_kind == "Namespace"}
@@ -143,7 +153,7 @@ class ObjectRestoreRequest:
 
     @property
     def searches_sources(self) -> bool:
-        """Whether to search successively older sources until a source contains a missing object."""
+        """Whether to search backward through the restore sources until a deleted object is found."""
         return self.before_deletion and not self.has_explicit_source
 
     def check(self) -> None:
@@ -163,7 +173,7 @@ class ObjectRestoreRequest:
 
 @dataclass(frozen=True, slots=True)
 class RestoreDraft:
-    """An unconfirmed restore plan and its source."""
+    """A restore plan that the user has not confirmed yet, and the source that its objects were read from."""
 
     source: str
     matches: MatchedObjects
@@ -261,7 +271,10 @@ def _draft_undo(
 def _draft_undo_from(
     window: HistoryWindow, request: ObjectRestoreRequest, server: ObjectServer, warn: Callable[[str], object]
 ) -> RestoreDraft | None:
-    """Return a draft from one history window, or None if etcd was compacted during the read."""
+    """Draft a plan that restores deleted objects from the history in `window`.
+
+    Returns None if etcd was compacted while the history was being read.
+    """
     # If the entire cluster is selected, consider only deleted objects. Comparing all objects could take an hour.
     deletions_only = window.file is None or not window.from_argument or request.selection.matches_all
     try:
@@ -285,7 +298,11 @@ def _skip_routine_deletions(
     server: ObjectServer,
     warn: Callable[[str], object],
 ) -> RestoreDraft:
-    """Search the change log, so that a recent pod deletion does not hide an earlier namespace deletion."""
+    """Return a draft that undoes an earlier deletion if `draft` contains only routinely deleted objects.
+
+    For example, this prevents a recent pod deletion from hiding an earlier namespace deletion. `draft` is returned
+    unchanged if the user selected objects by name, or if the change log contains no suitable earlier deletion.
+    """
     if request.selection.names or not draft.is_routine:
         return draft
     for window in sources.logged():

@@ -60,9 +60,10 @@ def convert_for_server(resource: ApiResource, stored: StoredObject) -> StoredObj
 def dry_run_replace(
     stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer, *, scaled: bool = False
 ) -> tuple[KubernetesObject, KubernetesObject]:
-    """Replace the live object with the stored object in a dry run. Return the result and the live object used.
+    """Replace the live object with the stored object in a dry run.
 
-    Raises ResourceInvalid if the update is not allowed, and ResourceMissing if the live object has been deleted.
+    Returns the resulting object and the version of the live object that the update was based on. Raises ResourceInvalid
+    if the update is not allowed, and ResourceMissing if the live object has been deleted.
     """
     served = convert_for_server(resource, stored)
     if stored.builtin_kind == "Service":  # In other kinds, protobuf field 2 may be a string instead of a spec.
@@ -122,7 +123,10 @@ class ObjectDiff:
 
 
 def diff_objects(matches: MatchedObjects, selection: ObjectSelector, *, server: ObjectServer) -> Iterator[ObjectDiff]:
-    """Yield the differences between stored and live objects by namespace, kind and name, with new objects last."""
+    """Yield the differences between the stored and live objects, sorted by namespace, kind and name.
+
+    Objects that exist only in the live cluster are yielded last.
+    """
     yield from _ObjectComparison(server, selection).run(matches)
 
 
@@ -225,10 +229,10 @@ def _is_same(stored: StoredObject, live: KubernetesObject) -> bool:
 def dry_run_plan(
     plan: Sequence[PlannedObject], *, server: ObjectServer, token: str
 ) -> dict[ObjectIdentity, DryRunResult]:
-    """Dry-run each creation in a plan.
+    """Send a dry-run create request for each object that the plan would create, and return the results.
 
-    If a namespace does not exist yet, its objects are tested in a substitute namespace, whose quotas and policies
-    apply.
+    If an object's namespace does not exist yet, the object is tested in a substitute namespace and is subject to that
+    namespace's quotas and policies.
     """
     resources = server.resources()
     results = dict[ObjectIdentity, DryRunResult]()
@@ -274,9 +278,11 @@ def dry_run_plan(
 def changes_if_recreated(
     stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer
 ) -> tuple[FieldChange, ...]:
-    """Return the fields that deleting and recreating an object would change, or an empty tuple if they are unknown.
+    """Return the fields that would change if the live object were deleted and recreated from `stored`.
 
-    The dry run uses a different name. Services are skipped, because a renamed Service would get different addresses.
+    The changes are determined by creating the object under a different name in a dry run. This does not work for
+    Services, because the renamed Service would get different addresses. Returns an empty tuple if the changes cannot be
+    determined.
     """
     served = convert_to_served_version(stored, resource)
     if served is None or stored.builtin_kind == "Service":

@@ -1,8 +1,8 @@
 """Find live objects, deleted objects and object versions in an etcd member or a database file.
 
-Several Kubernetes clusters can share one etcd, each under its own key prefix. Their objects are never mixed. A cluster
-is identified by the UID of its `kube-system` namespace, which its API server also reports. On a live member, prefixes
-are discovered from recent changes, to avoid listing all keys.
+Several Kubernetes clusters can share one etcd cluster, each under its own key prefix. Objects from different clusters
+are always kept separate. A cluster is identified by the UID of its `kube-system` namespace, which can be read from both
+etcd and the API server. On a live member, the prefixes are discovered from recent changes, to avoid listing all keys.
 """
 
 from __future__ import annotations
@@ -72,7 +72,10 @@ class ObjectHistory:
         return self.keys.parse_key(key)
 
     def read(self, version: KeyVersion) -> StoredObject | None:
-        """Decode a key version, or return None if it is a deletion or not an object in this cluster."""
+        """Decode one version of an etcd key into a Kubernetes object.
+
+        Returns None if the version is a deletion, or if the key does not hold an object of this cluster.
+        """
         # Never use this cluster's encryption keys on another cluster's data.
         if self.keys.parse_key(version.key) is None:
             return None
@@ -80,15 +83,19 @@ class ObjectHistory:
         return read_object(version.key, value, revision=version.revision, keys=self.keys)
 
     def at(self, revisions: Mapping[bytes, int]) -> Iterator[tuple[bytes, StoredObject]]:
-        """Yield each key with its object at the requested revision. Raises RevisionUnavailable if it was compacted."""
+        """Yield a (key, object) pair for each key in `revisions`, as of the revision given for that key.
+
+        Raises RevisionUnavailable if a requested revision has been compacted.
+        """
         for key, version in sorted(self.source.versions_at(revisions).items()):
             if (stored := self.read(version)) is not None:
                 yield key, stored
 
     def clusters(self, *, explicit_prefix: str | None = None) -> tuple[Self, ...]:
-        """Return a view of each Kubernetes cluster that is detected in the source, sorted by prefix.
+        """Return a view of each Kubernetes cluster that is detected in the etcd data, sorted by key prefix.
 
-        `explicit_prefix` is always checked, because a cluster whose API server is down may have no recent changes.
+        On a live member, clusters are detected from their recent changes. `explicit_prefix` is always checked as well,
+        because a cluster may have no recent changes if its API server is down.
         """
         return self.clusters_of(self._find_markers(explicit_prefix))
 
@@ -151,10 +158,11 @@ HistoryT = TypeVar("HistoryT", bound=ObjectHistory)
 
 @dataclass(frozen=True, slots=True)
 class ClusterChoice:
-    """Selects one of the Kubernetes clusters that share an etcd, by `prefix` or else by the API server's identity.
+    """Selects one of several Kubernetes clusters that share an etcd cluster.
 
-    `server_uid` returns the API server's cluster UID, or an empty string if it is unknown. It is called only if the
-    choice is otherwise ambiguous.
+    If `prefix` is set, the cluster with that key prefix is selected. If no prefix is set and there are several
+    candidates, `server_uid` is called to find the cluster that the API server belongs to. It returns that cluster's
+    UID, or an empty string if the UID is unknown.
     """
 
     prefix: str | None = None
@@ -242,7 +250,7 @@ def _cluster_choice_error(clusters: Sequence[ObjectHistory], message: str) -> Us
 
 @dataclass(frozen=True, slots=True)
 class MatchedObjects:
-    """The objects that match a selection, with the namespaces and CRDs that restoring them may require."""
+    """The objects that match a selection, and the namespaces and CRDs that may be needed to restore them."""
 
     objects: tuple[StoredObject, ...]
     prerequisites: tuple[StoredObject, ...] = ()
@@ -266,9 +274,10 @@ def find_live(database: ObjectDatabase, selection: ObjectSelector) -> MatchedObj
 
 
 def find_deleted(history: ObjectHistory, selection: ObjectSelector) -> MatchedObjects:
-    """Return the pre-deletion state of the objects deleted since the last compaction, even if they were recreated.
+    """Return the selected objects that were deleted since the last compaction, as they were before deletion.
 
-    Raises RevisionUnavailable if etcd is compacted during the read.
+    An object is included even if it has since been recreated. Raises RevisionUnavailable if etcd is compacted during
+    the read.
     """
     recent = find_recent_deletions(history.source.changes(), keys=history.keys).deletions
     recent = {**recent, **_pending_deletions(history, recent)}
@@ -321,9 +330,10 @@ class _OwnedObject:
 
 
 def _find_dependents(owners: Iterable[StoredObject], others: Iterable[tuple[bytes, StoredObject]]) -> dict[bytes, str]:
-    """Map the key of each direct or indirect dependent of `owners` to the name of its owner.
+    """Find the objects that are directly or indirectly owned by `owners`.
 
-    The Kubernetes garbage collector deletes these objects together with their owners.
+    The result maps each object's etcd key to the name of its owner. The Kubernetes garbage collector deletes these
+    objects together with their owners.
     """
     owner_names = {owner.uid: str(owner.identity) for owner in owners if owner.uid}
     if not owner_names:
@@ -351,9 +361,10 @@ def _find_dependents(owners: Iterable[StoredObject], others: Iterable[tuple[byte
 def _pending_deletions(
     history: ObjectHistory, deletions: Mapping[bytes, ObjectDeletion]
 ) -> dict[bytes, ObjectDeletion]:
-    """Return the expected deletions of objects that still exist but whose namespace or CRD is terminating.
+    """Return the upcoming deletions of objects that still exist but whose namespace or CRD is terminating.
 
-    Kubernetes starts deleting these objects a few seconds later, and an unresponsive API can delay it further.
+    Kubernetes starts deleting these objects a few seconds after the namespace or CRD starts terminating. The delay can
+    be longer if an API is unresponsive.
     """
     terminating = {key: deletion for key, deletion in deletions.items() if deletion.is_terminating}
     holders = index_parent_deletions(terminating, history.keys)
@@ -393,7 +404,10 @@ def versions_of(history: ObjectHistory, selection: ObjectSelector) -> dict[bytes
         return selection.may_match_key(key) and history.parse_key(key) is not None
 
     def collect_selected() -> Iterator[KeyVersion]:
-        """Yield every change for timestamp estimation, but keep only the selected changes to limit memory use."""
+        """Yield every change, and append the changes of the selected keys to `changes`.
+
+        All changes are needed to estimate timestamps, but keeping all of them would use too much memory.
+        """
         for change in source.changes():
             if is_selected(change.key):
                 changes.append(change)
@@ -433,9 +447,10 @@ def _is_prerequisite(history: ObjectHistory, key: bytes) -> bool:
 
 
 def find_before_deletion(database: ObjectDatabase, selection: ObjectSelector) -> MatchedObjects:
-    """Return a snapshot's live objects, plus objects deleted with their namespace or CRD shortly before the snapshot.
+    """Return the selected objects in a snapshot, including some that were deleted shortly before it was taken.
 
-    Other recent deletions may have been intentional, so those objects are included only if they are requested by name.
+    A deleted object is included if it was deleted together with its namespace or CRD, or if the user requested it by
+    name. Other deleted objects are omitted, because they may have been deleted intentionally.
     """
     live = find_live(database, selection)
     deleted = find_deleted(database, selection)

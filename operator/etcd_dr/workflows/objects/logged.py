@@ -1,14 +1,14 @@
 """Searches the change log for versions and deletions of Kubernetes objects.
 
-- Listing versions does not build a database. Segments are searched newest first, and a segment that does not contain
-  the object's name is not parsed.
-- An undo needs the state just before a deletion, and the other objects that were deleted with it. It builds the
-  database at the deletion's revision and uses only the last minutes of its history, which excludes unrelated earlier
-  deletions.
-- The log cannot show which objects exist now, because it can have gaps and a recovery restores objects without events.
-  The current keys come from a member or the newest snapshot (`ExistingKeys`). An object that exists again does not
-  count as deleted.
-- Deletions of short-lived objects (pods, Jobs and leases) are ignored unless the user specifies them by name.
+- An object's versions are read directly from the log segments, without building a database. Segments are searched
+  newest first, and a segment is parsed only if it contains the object's name.
+- Undoing a deletion requires the object's last state and the other objects that were deleted with it. To find them, the
+  database is rebuilt at the revision of the deletion. Only the last few minutes of its history are used, so that
+  unrelated earlier deletions are excluded.
+- The log cannot show which objects currently exist, because it can have gaps, and because a recovery restores objects
+  without producing watch events. The current keys are therefore read from a member or the newest snapshot
+  (`ExistingKeys`). An object that has been recreated does not count as deleted.
+- Deletions of short-lived objects (pods, Jobs and leases) are ignored unless the user specifies the objects by name.
 """
 
 from __future__ import annotations
@@ -65,14 +65,17 @@ from etcd_dr.workflows.objects.sources import (
 
 _SEGMENT_TIME_PRECISION = timedelta(seconds=1)
 _MEMBER_TIMEOUT_SECONDS = 10.0
-"""A short timeout, so that an unresponsive member does not delay the results from the store."""
+"""The timeout for member requests. It is short so that an unresponsive member does not delay the search."""
 _PREFETCH_BYTES = 256 << 10
-"""Prefetching hides the store's latency, which matters only for small segments."""
+"""The maximum total size of the segments to download in advance.
+
+The limit is low, because prefetching only hides request latency, which is insignificant for large segments.
+"""
 _MAX_DELETIONS = 3
 _MAX_COMPARED_GAPS = 3
-"""The maximum number of gaps to search for deletions. Each gap requires reading two snapshots."""
+"""The maximum number of change log gaps to search for deletions. Each search reads two snapshots."""
 _HISTORY_WINDOW = timedelta(minutes=10)
-"""The longest history that a member keeps if the Kubernetes API server compacts it."""
+"""The maximum age of a member's history when the Kubernetes API server compacts etcd regularly."""
 
 
 class LoggedObjectsDependencies(RestorePointDependencies, StoredSnapshotDependencies, Protocol):
@@ -114,7 +117,10 @@ class ExistingKeys:
     at: datetime | None = None
 
     def was_recreated(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
-        """Return whether a deleted key exists again, or False if this set of keys predates the deletion."""
+        """Return whether a key that was deleted at the given revision and time has since been recreated.
+
+        Always returns False if this set of keys was collected before the deletion.
+        """
         is_newer = revision <= self.revision and (at is None or self.at is None or at <= self.at)
         return is_newer and hash(key) in self.keys
 
@@ -126,9 +132,10 @@ def _read_existing_keys(
     dependencies: LoggedObjectsDependencies,
     warn: Callable[[str], object],
 ) -> ExistingKeys:
-    """Return the keys of a member or else the newest readable snapshot, if any.
+    """Return the keys that currently exist in etcd, as reported by a live member.
 
-    `snapshots` must be ordered oldest first.
+    If no member can be read, the keys are taken from the newest readable snapshot. If no snapshot is readable either,
+    the result is empty. `snapshots` must be ordered oldest first.
     """
     if members is not None:
         with ExitStack() as stack:
@@ -174,12 +181,18 @@ class _LatestKeyState(NamedTuple):
 
 
 _SKIPPED = _LatestKeyState(0, exists=False)
-"""A placeholder for irrelevant keys. They share one instance, because a week of changes has hundreds of thousands."""
+"""The placeholder state of keys that are irrelevant to the search.
+
+All such keys share this instance to save memory, because a week of changes can contain hundreds of thousands of them.
+"""
 
 
 @dataclass(frozen=True)
 class LoggedObjects:
-    """Searches a cluster's change log and its base snapshots. Any method can raise the errors of `read_segment`."""
+    """Searches a cluster's change log and its base snapshots for Kubernetes objects.
+
+    Any method can raise the same errors as `read_segment`.
+    """
 
     log: ChangeLog
     catalog: Catalog
@@ -198,7 +211,7 @@ class LoggedObjects:
         return self.log.without_mismatches(self._bases).spans
 
     def covers(self, snapshot: Snapshot) -> bool:
-        """Return whether the log and its first base snapshot already contain every version in `snapshot`."""
+        """Return whether every object version in `snapshot` is also in the change log or its first base snapshot."""
         return any(snapshot in span.bases(self._bases)[1:] for span in self._spans)
 
     def gaps(self, since: datetime) -> list[UnrecordedInterval]:
@@ -221,9 +234,9 @@ class LoggedObjects:
                 yield ObjectRevision(version.revision, stored_object, change.at, version.version)
 
     def at_revision(self, revision: int) -> Iterator[HistoryWindow]:
-        """Yield the history up to `revision`, or nothing if the log does not contain that revision.
+        """Yield the key history up to `revision`, or yield nothing if the change log lacks that revision.
 
-        Raises RevisionAmbiguous if the revision occurs in more than one history.
+        Raises RevisionAmbiguous if the cluster's history has diverged and the revision number occurs more than once.
         """
         resolve_history(self.catalog, self.log, AtRevision(revision))
         if (restore_point := self.log.at_revision(revision, self._bases)) is not None:
@@ -247,7 +260,7 @@ class LoggedObjects:
     def with_later_changes(self, window: HistoryWindow) -> HistoryWindow:
         """Return a copy of `window` that can report whether its deleted objects were recreated later.
 
-        Call `deletions` first, because this method uses the changes that it has read.
+        Call `deletions` first, because this method relies on the changes that `deletions` reads from the log.
         """
         if not self._spans:
             return window
@@ -278,9 +291,9 @@ class LoggedObjects:
         yield from (change for change in deleted if not self._was_undone(change))
 
     def deleted_during(self, gap: UnrecordedInterval, selection: ObjectSelector) -> Iterator[bytes]:
-        """Yield the keys that disappeared during a gap in the log and have not been recreated.
+        """Yield the keys that were deleted during a gap in the change log and have not been recreated.
 
-        Call `deleted_since` first, because it reads the changes before and after the gap.
+        Call `deleted_since` first, because this method relies on it to read the changes before and after the gap.
         """
         if gap.adjacent_snapshots is None:
             return
@@ -364,7 +377,11 @@ class LoggedObjects:
 
     @cached_property
     def _complete_since_revision(self) -> int:
-        """The revision from which the log is continuous up to the newest available state of the cluster."""
+        """The revision after which the change log is known to contain every change to the cluster.
+
+        The log is compared with the newest available state of the cluster. The value is `MAX_REVISION` if no such
+        revision is known.
+        """
         newest = next((snapshot for snapshot in reversed(self._bases) if not snapshot.is_damaged), None)
         if self.members is not None or newest is None:
             return MAX_REVISION  # a recovery may have just restored objects without any events
@@ -478,9 +495,9 @@ def _has_labels(change: ChangeEvent, selection: ObjectSelector) -> bool:
 
 
 def _hide_older_history(versions: FileVersions, key: bytes) -> int:
-    """Hide the history that is more than `_HISTORY_WINDOW` older than the deletion of `key`, as compaction would.
+    """Hide the changes that were made more than `_HISTORY_WINDOW` before `key` was deleted.
 
-    Returns the last revision before the deletion started.
+    This imitates the effect of a compaction. Returns the last revision before the deletion started.
     """
     recent = find_recent_deletions(versions.changes())
     deletion = recent.deletions.get(key)

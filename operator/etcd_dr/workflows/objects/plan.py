@@ -1,9 +1,9 @@
-"""Plan an object restore by comparing each stored object with the live cluster. Nothing is written.
+"""Plan an object restore by comparing each stored object with the live cluster, without modifying it.
 
-1. Objects that controllers recreate are skipped.
+1. Objects that controllers recreate automatically are skipped.
 2. Existing objects are compared through a dry-run update, which shows the changes that the server would apply.
-3. Missing objects are created. The user must explicitly allow a creation that would rerun a Job, start a workload on
-   empty volumes, or need an address that another Service now uses.
+3. Missing objects are marked for creation. The user must give explicit approval if creating an object would rerun a
+   Job, start a workload on empty volumes, or require an address that another Service now uses.
 """
 
 from __future__ import annotations
@@ -67,9 +67,9 @@ _LIST_THRESHOLD = 50
 
 
 def detect_recreated_pvc(stored: StoredObject, live: KubernetesObject, server: ObjectServer) -> ObjectBlocker | None:
-    """Return a warning if a PVC was recreated without its original volume, which is still available.
+    """Return a warning if a recreated PVC does not use its original volume although that volume is available.
 
-    A StatefulSet or an operator recreates a PVC as soon as it is deleted.
+    This can happen because a StatefulSet or an operator recreates a deleted PVC immediately.
     """
     if stored.builtin_kind != "PersistentVolumeClaim" or waits_for_volume(stored, live):
         return None
@@ -108,9 +108,9 @@ def _stateful_set(claim: StoredObject, resources: ApiResources, server: ObjectSe
 class ObjectRestoreOptions:
     """The user's options for an object restore.
 
-    `revert_changed` reverts all modified objects to their stored state. Without it, an object is reverted only if
-    `selection` identifies it unambiguously by name. That excludes the contents of a selected namespace, and names that
-    match in several namespaces.
+    If `revert_changed` is set, all modified objects are reverted to their stored state. If it is not set, an object is
+    reverted only if `selection` identifies it unambiguously by name. Selecting the object's namespace is not
+    sufficient, and neither is a name that matches objects in several namespaces.
     """
 
     revert_changed: bool = False
@@ -127,7 +127,10 @@ def plan_restore(
 
 
 def live_system_uid(server: ObjectServer) -> str:
-    """Return the UID of the `kube-system` namespace, which identifies the cluster, or an empty string if unreadable."""
+    """Return the UID of the `kube-system` namespace, which identifies the cluster.
+
+    Returns an empty string if the namespace cannot be read.
+    """
     live = get_if_readable(server, server.resources().for_kind("", "Namespace"), "", "kube-system")
     return str(live["metadata"]["uid"]) if live is not None else ""
 
@@ -143,9 +146,10 @@ class _ObjectPlanner:
     addresses: ServiceAddresses = field(init=False)
     services: dict[tuple[str, str], StoredObject] = field(default_factory=dict)
     blocked_pvcs: dict[str, str] = field(default_factory=dict)
-    """The names of PVCs that cannot be restored yet, by owner UID.
+    """The names of the PVCs that cannot be restored yet, keyed by the UID of each PVC's owner.
 
-    If the owner were restored first, a database operator would recreate the PVC with an empty volume.
+    The owner must not be restored before its PVC, because a database operator would then recreate the PVC with an empty
+    volume.
     """
     listings: dict[tuple[ApiResource, str], dict[str, KubernetesObject] | None] = field(default_factory=dict)
     """Cached live objects by name, for each resource and namespace. None means that they are fetched individually."""
@@ -287,7 +291,7 @@ class _ObjectPlanner:
         return None
 
     def _needs_webhook(self, stored: StoredObject, resource: ApiResource) -> bool:
-        """Return whether a custom resource needs a conversion webhook to reach the served version without data loss."""
+        """Return whether a webhook is needed to convert a custom resource losslessly to the served API version."""
         definitions = self.resources.for_kind("apiextensions.k8s.io", "CustomResourceDefinition")
         is_custom = stored.body.is_json and stored.builtin_resource != CRD_RESOURCE
         if not is_custom or stored.api_version == resource.api_version or definitions is None:
@@ -339,7 +343,10 @@ class _ObjectPlanner:
         return PlannedObject(stored, ObjectAction.ASK, reason, permission)
 
     def _plan_pvc(self, stored: StoredObject) -> PlannedObject:
-        """Plan a missing PVC. If its original volume is unavailable, the PVC would get an empty volume."""
+        """Decide how to restore a missing PVC, depending on whether its original volume is still available.
+
+        Without the original volume, the restored PVC would get a new, empty volume.
+        """
         name = stored.body.text(SPEC, VOLUME_NAME)
         if not name:
             return PlannedObject(stored, ObjectAction.CREATE)
@@ -371,9 +378,10 @@ class _ObjectPlanner:
         return PlannedObject(with_empty_volume(stored), ObjectAction.CREATE, "the PVC gets a new, empty volume")
 
     def _find_missing_pvc(self, stored: StoredObject) -> str:
-        """Return the name of a StatefulSet's PVC that is missing and will not be restored, or an empty string.
+        """Return the name of a missing PVC that a StatefulSet needs but that the plan does not restore.
 
-        The StatefulSet would recreate that PVC with an empty volume and appear healthy.
+        Returns an empty string if there is no such PVC. If the StatefulSet were restored without the PVC, it would
+        create an empty volume and still appear healthy.
         """
         resource = self.resources.for_kind("", "PersistentVolumeClaim")
         for name in stateful_set_pvc_names(stored):
@@ -468,7 +476,11 @@ class _ObjectPlanner:
     def _plan_immutable(
         self, stored: StoredObject, live: KubernetesObject, resource: ApiResource, error: KubernetesError
     ) -> PlannedObject:
-        """Plan an object that differs in an immutable field. A few kinds can safely be deleted and recreated."""
+        """Decide how to restore an object whose stored and live versions differ in an immutable field.
+
+        Such an object can only be restored by deleting and recreating it, which is safe for only a few kinds of
+        objects.
+        """
         if (recreated := detect_recreated_pvc(stored, live, self.server)) is not None:
             return PlannedObject(stored, ObjectAction.CHANGED, recreated.cause, next_step=recreated.next_step)
         if not self._should_revert(stored) or stored.builtin_kind not in _REPLACEABLE_KINDS:

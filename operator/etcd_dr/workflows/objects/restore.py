@@ -1,16 +1,18 @@
-"""Execute a confirmed object restore plan, and verify that the restored objects persist.
+"""Execute a confirmed object restore plan, and verify that the restored objects are not deleted again.
 
-1. Dependencies are restored first: CRDs, owners, a pod's PriorityClass and a StatefulSet's PVCs. Otherwise, an object
-   could be rejected, be garbage collected or start on empty volumes. Independent objects are written concurrently.
-2. Objects that the server cannot accept yet are retried after the others. For example, a webhook may depend on a pod
-   that is being restored, or a terminating object may still have the same name.
-3. A slow request delays only the objects that depend on it. A request that timed out may have succeeded, so the object
-   is read before each of a limited number of retries.
-4. An object that was edited after planning is planned and confirmed again, up to a few times, instead of overwritten.
-5. After `RECHECK_DELAY_SECONDS`, each created object must still exist.
+1. Dependencies are restored first: CRDs, owners, a pod's PriorityClass and a StatefulSet's PVCs. Without its
+   dependencies, an object could be rejected, be garbage collected or start on empty volumes. Independent objects are
+   written concurrently.
+2. Objects that the server cannot accept yet are retried after the other objects. For example, a webhook may depend on a
+   pod that is being restored, or a terminating object may still have the same name.
+3. A slow request delays only the objects that depend on it. If a request times out, it is retried a limited number of
+   times. The object is read before each retry, because the earlier request may have succeeded.
+4. If an object was edited after the plan was made, it is not overwritten. Instead, the user is asked to confirm a new
+   plan for that object. This is repeated at most a few times.
+5. After `RECHECK_DELAY_SECONDS`, each created object is checked to confirm that it still exists.
 
-Only changes that were shown to the user are written, and an object is never written twice. A GitOps tool can therefore
-restore objects at the same time, and a second run continues an interrupted run.
+Only changes that were shown to the user are written, and an object is never written twice. It is therefore safe for a
+GitOps tool to restore objects at the same time, and an interrupted restore can be continued by running it again.
 """
 
 from __future__ import annotations
@@ -56,9 +58,10 @@ _MAX_REPLANS = 3
 
 
 def _webhooks_for(resource: ApiResource, server: ObjectServer) -> tuple[str, ...]:
-    """Return the CONFIGURATION/WEBHOOK names of the admission webhooks whose rules match creating a resource.
+    """Return the admission webhooks whose rules apply when an object of the given resource type is created.
 
-    Webhook selectors are not evaluated. Configurations that the user cannot read are skipped.
+    Each webhook is named in the form CONFIGURATION/WEBHOOK. Webhook selectors are not evaluated, and configurations
+    that the user cannot read are skipped.
     """
     criteria = (("operations", "CREATE"), ("apiGroups", resource.group), ("resources", resource.plural))
 
@@ -93,10 +96,10 @@ class ObjectRestorePorts:
 
 
 def restore_objects(plan: Sequence[PlannedObject], *, ports: ObjectRestorePorts) -> tuple[ObjectRestoreResult, ...]:
-    """Execute a plan's writes and return their results in plan order.
+    """Restore the objects in a plan, and return the results in the same order as the plan.
 
-    Raises Cancelled on cancellation, and ApiUnreachable if the API server is down. Objects that were already restored
-    are kept.
+    Raises Cancelled if the restore is canceled, and ApiUnreachable if the API server is down. In both cases, the
+    objects that were already restored remain in the cluster.
     """
     run = _ObjectRestoreRun(ports, [planned for planned in plan if planned.action.writes])
     try:
@@ -155,7 +158,7 @@ class _ObjectRestoreRun:
         self._report_slow_requests()
 
     def drain_calls(self) -> None:
-        """Wait for the calls that are about to finish, so that the reported progress is accurate."""
+        """Wait for the running requests that are not marked as slow, so that the reported progress is accurate."""
         while self.calls.active:
             with suppress(ApiUnreachable, Cancelled):
                 self._handle_completion(self.calls.wait())
@@ -266,7 +269,10 @@ class _ObjectRestoreRun:
 
 
 def recheck_created(results: Iterable[ObjectRestoreResult], *, server: ObjectServer) -> tuple[ObjectRestoreResult, ...]:
-    """Return the results, updated to flag created objects that have since been deleted or replaced."""
+    """Check that the created objects still exist, and return the updated results.
+
+    A result is flagged if its object has since been deleted or replaced.
+    """
     results = tuple(results)
     resources = server.resources()
     by_collection: defaultdict[tuple[ApiResource, str], list[ObjectRestoreResult]] = defaultdict(list)
@@ -320,10 +326,10 @@ def execute_confirmed_plan(
     write: Callable[[Sequence[PlannedObject]], Sequence[ObjectRestoreResult]],
     confirm: Callable[[Sequence[PlannedObject]], bool],
 ) -> ExecutedRestore:
-    """Execute a confirmed plan for `matches`, and plan again for objects that were edited in the meantime.
+    """Execute a confirmed restore plan, and create a new plan for any objects that were edited in the meantime.
 
-    `confirm` shows a new plan and returns whether the user accepts it. If the user declines, the edited objects get the
-    outcome `changed-since`, with their current differences.
+    `confirm` shows the new plan and returns whether the user accepts it. If the user declines, each edited object is
+    reported with the outcome `changed-since` and with the fields that now differ from its stored version.
     """
     final_plan = {planned.identity: planned for planned in plan}
     results: dict[ObjectIdentity, ObjectRestoreResult] = {result.planned.identity: result for result in write(plan)}
@@ -362,7 +368,8 @@ def restore_and_verify(
     if created_count:
         elapsed = format_duration(timedelta(seconds=clock.monotonic() - started))
         ports.report_progress(
-            f"{format_count(created_count, 'object')} created in {elapsed}; waiting {RECHECK_DELAY_SECONDS:g} s to check "
+            f"{format_count(created_count, 'object')} created in {elapsed}; waiting {RECHECK_DELAY_SECONDS:g} s to "
+            "check "
             "for unexpected deletions"
         )
         try:

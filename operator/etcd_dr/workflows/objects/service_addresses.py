@@ -21,15 +21,18 @@ from etcd_dr.errors import ApiDenied, ApiUnreachable, KubernetesError
 from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
 
 _MAX_RANGE_BITS = 20
-"""The host bits of the largest range that kube-apiserver accepts for --service-cluster-ip-range."""
+"""The number of host bits in the largest range that kube-apiserver accepts for --service-cluster-ip-range."""
 
 
 class ServiceAddresses:
     """Checks whether a stored Service's cluster IPs and node ports are still available.
 
-    Conflicts are detected in a cached list of all Services, so that the current owner can be reported. A dry run covers
-    Services that the user cannot list, but does not validate IP ranges on Kubernetes 1.20 and 1.37. Since 1.33, the
-    ranges are read from ServiceCIDR objects. On older versions, the single range is estimated from its first address.
+    The addresses are looked up in a cached list of all Services, so that a conflicting Service can be reported by name.
+    A dry run detects conflicts with Services that the user cannot list.
+
+    The cluster's IP ranges are checked separately, because a dry run does not validate them on Kubernetes 1.20 and
+    1.37. On Kubernetes 1.33 and later, the ranges are read from ServiceCIDR objects. Older versions have a single
+    range, whose size is estimated from its first address.
     """
 
     def __init__(self, server: ObjectServer, resources: ApiResources) -> None:
@@ -114,7 +117,11 @@ class ServiceAddresses:
 
 
 def _may_be_in_range(address: str, first: str) -> bool:
-    """A range is aligned to its size, so its first address gives an upper bound for the size."""
+    """Return whether `address` could be in the Service IP range whose first usable address is `first`.
+
+    The size of the range is unknown. However, a CIDR range always starts at a multiple of its size, so the start
+    address limits how large the range can be.
+    """
     candidate = ip_address(address)
     first_address = ip_address(first)
     range_start = int(first_address) - 1

@@ -1,11 +1,11 @@
 """Opens the sources that Kubernetes objects are read from: members, stored snapshots and local files.
 
-A search for deleted objects starts with etcd's uncompacted history, which is read from a member or else from a
-temporary snapshot. It continues with the stored snapshots, newest first. A snapshot triggered by a mass deletion
-contains the history leading up to that deletion.
+A search for deleted objects starts with etcd's uncompacted history. This history is read directly from a member if
+possible, with a temporary snapshot as the fallback. The search then continues with the stored snapshots, newest first.
+A snapshot that was triggered by a mass deletion contains the history leading up to that deletion.
 
-Unencrypted databases stay on this machine only while they are read. A temporary snapshot has its checksum and pages
-checked, but it is never stored or recorded as verified.
+Unencrypted databases are kept on this machine only while they are being read. The checksum and pages of a temporary
+snapshot are checked, but the snapshot is never uploaded to the store or recorded as verified.
 """
 
 from __future__ import annotations
@@ -86,7 +86,10 @@ class OpenDatabase:
 
 @contextmanager
 def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: Context) -> Iterator[OpenDatabase]:
-    """Check a database before opening it, because a damaged file can contain page cycles. Raises SnapshotDamaged."""
+    """Check a database file for damage, and then open it. Raises SnapshotDamaged if the file is damaged.
+
+    The check comes first, because the pages of a damaged file can reference each other in a cycle.
+    """
     examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
@@ -216,7 +219,10 @@ class ObjectSources:
     logged: Callable[[], Iterator[HistoryWindow]] = lambda: iter(())
 
     def no_source_error(self) -> NoUsableMember:
-        """Return the error to raise if no source could be read, which must not be mistaken for an empty result."""
+        """Return the error to raise if no member or snapshot could be read.
+
+        An error is needed so that the user does not mistake this failure for a search that found nothing.
+        """
         return NoUsableMember(
             "cannot read from any member or stored snapshot"
             if self.is_configured()
@@ -229,9 +235,10 @@ class ObjectSources:
 def member_windows(
     members: HistoryConnector | None, *, dependencies: LiveSnapshotDependencies, warn: Callable[[str], object]
 ) -> Iterator[HistoryWindow]:
-    """Yield the history of one member or else a temporary snapshot.
+    """Yield the recent key history of the running cluster.
 
-    `members` is None if only Talos can reach the members.
+    The history is read directly from a member if possible, with a temporary snapshot as the fallback. `members` is None
+    if the members can be reached only through the Talos API.
     """
     with ExitStack() as stack:
         window = (
@@ -256,9 +263,9 @@ def open_live_window(
     warn: Callable[[str], object],
     deadline: float = _HISTORY_SECONDS,
 ) -> HistoryWindow | None:
-    """Return the history of the first member that responds.
+    """Return the key history of the first member that responds, or None if no member responds.
 
-    `stack` owns the connection. `deadline` is the timeout of each request in seconds.
+    The connection stays open until `stack` is closed. `deadline` is the timeout for each request, in seconds.
     """
     for endpoint in members.endpoints:
         with ExitStack() as attempt:
@@ -301,9 +308,10 @@ class ObjectLookup:
 def find_past_objects(
     sources: ObjectSources, selection: ObjectSelector, choice: ClusterChoice, *, revision: int | None
 ) -> ObjectLookup:
-    """Return the selected objects from a snapshot, or as of `revision` if one is given.
+    """Return the selected objects as they were at `revision`, or from a snapshot if `revision` is None.
 
-    Raises SnapshotNotFound if no member or snapshot has the revision, and NoUsableMember if no source can be read.
+    Raises SnapshotNotFound if no member or snapshot contains the revision, and NoUsableMember if no member or snapshot
+    can be read.
     """
     if revision is None:
         with sources.database() as database:
@@ -342,8 +350,8 @@ def find_past_objects(
 def _find_as_of(history: ObjectHistory, selection: ObjectSelector, revision: int) -> MatchedObjects | None:
     """Return the selected objects as of `revision`, or None if compaction has removed those versions.
 
-    Compaction keeps the latest version of each object. Objects that are selected by name can therefore be available at
-    a revision before the compaction, and `objects history` lists those versions.
+    Objects that are selected by name may be available even if `revision` has been compacted, because compaction keeps
+    the latest version of each object. The `objects history` command also lists these versions.
     """
     compacted = history.source.compact_revision
     if revision >= compacted:

@@ -108,7 +108,10 @@ class MemberWal:
 
 
 def _read_range(file: int, start: int, end: int) -> bytes:
-    """Read in a loop, because one `pread` call returns at most 2 GB."""
+    """Return the bytes of a file between the offsets `start` and `end`.
+
+    The data is read in a loop, because one `pread` call returns at most 2 GB.
+    """
     buffer = bytearray()
     while start + len(buffer) < end and (chunk := os.pread(file, end - start - len(buffer), start + len(buffer))):
         buffer += chunk
@@ -156,10 +159,10 @@ def _open_wal_files(directory: Path, stack: ExitStack) -> list[tuple[Path, int]]
 
 @contextmanager
 def exempt_from_gc() -> Iterator[None]:
-    """Disable garbage collection inside the block, and freeze all surviving objects afterward.
+    """Disable garbage collection inside the block, and call `gc.freeze` when the block exits.
 
-    Reading a WAL creates millions of objects without reference cycles, which are expensive to scan. The caller must
-    call `gc.unfreeze` when it releases them.
+    Reading a WAL creates millions of objects. Scanning them would be slow and unnecessary, because they contain no
+    reference cycles. The caller must call `gc.unfreeze` when it no longer needs the objects.
     """
     was_enabled = gc.isenabled()
     gc.disable()
@@ -174,12 +177,12 @@ def exempt_from_gc() -> Iterator[None]:
 class WalHistory:
     """A `KeyHistory` that combines a member's WAL with its database, if the database is available.
 
-    The database provides all versions since its last compaction. The WAL provides the committed changes after
-    `applied`, the database's last Raft index, and the changes that were compacted away. `domain/objects/wal_replay.py`
-    assigns their revisions. If a key's state at a revision is unknown, the key is omitted instead of shown with a stale
-    value.
+    The database provides all key versions since its last compaction. The WAL provides the older changes that compaction
+    removed from the database. It also provides the committed changes after `applied`, which is the last Raft index that
+    was applied to the database. `domain/objects/wal_replay.py` assigns revisions to the changes from the WAL.
 
-    Methods raise OSError and the same errors as `FileVersions`.
+    If a key's state at a revision is unknown, the key is omitted from the results rather than shown with a stale value.
+    Methods can raise OSError and the same errors as `FileVersions`.
     """
 
     def __init__(
@@ -208,7 +211,10 @@ class WalHistory:
 
     @property
     def is_exact(self) -> bool:
-        """Whether the changes newer than the database have etcd's actual revision numbers, not just the right order."""
+        """Whether the WAL changes that are newer than the database have the revision numbers that etcd assigned.
+
+        If this is false, their revision numbers indicate only the order of the changes.
+        """
         return self._newer.is_exact
 
     @cached_property
@@ -317,7 +323,11 @@ class WalHistory:
 
     @cached_property
     def _by_key(self) -> tuple[dict[bytes, list[KeyChange]], dict[bytes, list[KeyChange]]]:
-        """Two indexes of WAL changes by key, for the changes newer than the database and for the compacted changes."""
+        """Two mappings from each etcd key to its changes in the WAL.
+
+        The first mapping contains the changes that are newer than the database. The second contains the changes that
+        compaction removed from the database.
+        """
         indexes: tuple[dict[bytes, list[KeyChange]], dict[bytes, list[KeyChange]]] = ({}, {})
         for by_key, replay in zip(indexes, (self._newer, self._older), strict=True):
             for change in replay.changes:
@@ -369,7 +379,10 @@ def _last_change(changes: list[KeyChange] | tuple[()], revision: int) -> KeyChan
 
 
 def _revisions_by_value(database: FileVersions, since: int) -> StoredRevisions:
-    """Map the key and value hash of each recent record to its revision. Ambiguous, repeated writes are omitted."""
+    """Return a mapping from (key, value hash) to revision for the recent records in the database.
+
+    If the same value was written to a key more than once, the pair is omitted, because its revision is ambiguous.
+    """
     revisions: dict[tuple[bytes, int], int] = {}
     live = (KeyVersion.parse(record) for _, record in database.live())
     for version in (*database.changes(), *takewhile(lambda version: version.revision > since, live)):

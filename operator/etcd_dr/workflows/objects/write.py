@@ -1,13 +1,13 @@
 """Restore a single Kubernetes object by creating it, reverting it or leaving the existing object unchanged.
 
-An object is sent as it was stored, with its owners' new UIDs. The request specifies the original field manager, because
-the API server ignores field managers in the body of a new object. Follow-up requests restore a custom resource's
-status, multiple field managers and a PVC's volume binding. An object that must be recreated is deleted only after its
-replacement passes a dry run.
+An object is sent as it was stored, except that its owner references are updated to the owners' new UIDs. The request
+specifies the original field manager, because the API server ignores field managers in the body of a new object.
+Additional requests restore a custom resource's status, any other field managers and a PVC's volume binding. If an
+object must be recreated, it is deleted only after its replacement passes a dry run.
 
-An object that was missing during planning is created without a prior read, because the server reports name conflicts.
-Every retry reads the object first. If an object was edited after planning, it is reverted only if all resulting changes
-were already shown to the user.
+If an object was missing when the plan was made, the first attempt creates it without checking whether it exists,
+because the server reports name conflicts. Later attempts read the object first. If an object was edited after the plan
+was made, it is reverted only if all resulting changes were already shown to the user.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class ObjectWriter:
     context: Context
     resources: ApiResources
     uids: dict[str, str] = field(default_factory=dict)
-    """Maps the stored UID of each existing object to its live UID."""
+    """Maps each existing object's UID in the backup to its current UID in the cluster."""
     created: dict[ObjectIdentity, str] = field(default_factory=dict)
     _unconfirmed_creates: dict[ObjectIdentity, str] = field(default_factory=dict)
     """The field manager used in each create request that got no response but may have succeeded."""
@@ -97,7 +97,10 @@ class ObjectWriter:
     _discovery_lock: Lock = field(default_factory=Lock)
 
     def resource_of(self, stored: StoredObject) -> ApiResource | None:
-        """Return an object's API resource, or None. An unknown kind triggers rediscovery, as its CRD may be new."""
+        """Return the API resource type of an object, or None if the server does not serve the object's kind.
+
+        If the kind is not in the cache, API discovery is run again, because the CRD may have just been created.
+        """
         cached = self.resources
         if cached.for_object(stored) is None:
             with self._discovery_lock:
@@ -154,7 +157,8 @@ class ObjectWriter:
     def complete(self, planned: PlannedObject, created: KubernetesObject, resource: ApiResource) -> ObjectRestoreResult:
         """Restore the state that a create request cannot set, such as the status and the volume binding.
 
-        The object already exists, so it is reported as created even if these updates are denied.
+        Even if the server denies these updates, the object is reported as created, because the create request has
+        already succeeded.
         """
         stored = planned.stored
         location = (resource, planned.stored.namespace, planned.stored.name)
@@ -200,9 +204,10 @@ class ObjectWriter:
         return ObjectRestoreResult(planned, ObjectOutcome.OVERWRITTEN, planned.reason, str(live["metadata"]["uid"]))
 
     def bind(self, stored: StoredObject, claim: KubernetesObject) -> ObjectBlocker:
-        """Point a PVC's volume at the PVC's new UID. Otherwise, the volume stays `Released` and the PVC `Pending`.
+        """Bind a restored PVC to its original volume by writing the PVC's new UID to the volume's `claimRef`.
 
-        The result describes the required manual step if permission is denied, and is otherwise empty.
+        Without this update, the volume would remain `Released` and the PVC would remain `Pending`. The returned
+        `ObjectBlocker` is normally empty. If permission is denied, it describes how to bind the volume manually.
         """
         name = stored.body.text(SPEC, VOLUME_NAME)
         resource = self.resources.for_kind("", "PersistentVolume")
@@ -236,7 +241,11 @@ class ObjectWriter:
             self.server.merge(resource, stored.namespace, stored.name, change)
 
     def _owner_exists(self, owner: OwnerReference, stored: StoredObject) -> bool:
-        """A terminating owner counts as missing, because the restored object would be garbage collected with it."""
+        """Return whether an object's owner exists in the live cluster.
+
+        A terminating owner counts as missing, because the restored object would be garbage collected together with that
+        owner.
+        """
         if owner.uid in self.uids or owner.uid in self._missing_owners:
             return owner.uid in self.uids
         resource = self.resources.for_kind(owner.group, owner.kind)
@@ -252,9 +261,9 @@ class ObjectWriter:
     def _restore_managed_fields(
         self, stored: StoredObject, live: KubernetesObject, resource: ApiResource, *, written_as: str
     ) -> None:
-        """Replace the `managedFields` entry of this writer's request with the object's original entries.
+        """Restore an object's original `managedFields` entries, replacing the entry that the restore created.
 
-        Conflicts are retried, because controllers often update a new object immediately.
+        The update is retried after a conflict, because controllers often modify a new object immediately.
         """
         location = (resource, stored.namespace, stored.name)
         managers = managed_fields(stored)
@@ -281,7 +290,7 @@ class ObjectWriter:
                 return
 
     def _wait_until_served(self, definition: StoredObject) -> None:
-        """Wait until the API server serves a new CRD, which can take almost a second after it accepts the CRD."""
+        """Wait until the API server serves a new CRD's resources. This can take almost a second after creation."""
         clock = self.context.clock
         plural, _, group = definition.name.partition(".")
         deadline = clock.monotonic() + _CRD_TIMEOUT_SECONDS
@@ -402,10 +411,13 @@ class ObjectRestorer:
         write: Callable[[PlannedObject], ObjectRestoreResult],
         dry_run: Callable[[PlannedObject], object],
     ) -> ObjectRestoreResult:
-        """Write an object. If a Service's addresses are rejected, retry with new addresses if the user allows it.
+        """Write an object, and handle the case in which the server rejects a Service's original addresses.
 
-        Address errors have many forms (in use, out of range, dual-stack), so the cause is confirmed by retrying the
-        Service without its addresses.
+        If the user allows new addresses, the Service is written again without its original addresses.
+
+        Address errors are hard to recognize, because they take many forms, such as an address that is in use, an
+        address that is out of range, or a dual-stack problem. The addresses are therefore considered the cause only if
+        the server accepts the Service without them.
         """
         try:
             return write(planned)
@@ -493,9 +505,10 @@ class ObjectRestorer:
     def _handle_concurrent_create(
         self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource
     ) -> ObjectRestoreResult:
-        """Report an object that another client created after planning, without modifying it.
+        """Return the restore result for an object that another client created after the plan was made.
 
-        If the user requested the stored state and the object differs, the difference needs a new confirmation.
+        The object is not modified. If it differs from the stored version and the user asked to overwrite it, the result
+        is `CHANGED_SINCE`, so that the user can confirm the new changes.
         """
         stored = planned.stored
         uid = str(live["metadata"]["uid"])
@@ -554,7 +567,10 @@ class NamespaceTracker:
         self._blocked.clear()
 
     def require_ready(self, name: str) -> None:
-        """Raise RestoreBlocked if a namespace is missing, or is terminating and would delete the restored object."""
+        """Raise RestoreBlocked if a namespace is missing or terminating.
+
+        An object that was restored into a terminating namespace would be deleted again.
+        """
         if not name or name in self._ready:
             return
         with self._locks[name]:

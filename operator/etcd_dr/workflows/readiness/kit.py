@@ -1,7 +1,7 @@
-"""Creates a break-glass kit and checks whether it is sufficient for a recovery.
+"""Creates a break-glass kit and checks whether the kit is sufficient for a recovery.
 
-The checks leave the cluster and its snapshots unchanged. A failure skips only the checks that depend on it. The key
-check decrypts only the first bytes of a snapshot.
+The checks do not modify the cluster or its snapshots. If a check fails, only the checks that depend on it are skipped.
+To test the decryption key, only the first bytes of a snapshot are decrypted.
 """
 
 from __future__ import annotations
@@ -125,7 +125,10 @@ class _StopDecoding(Exception):
 
 
 def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decoder]) -> EtcdDrError | None:
-    """Decode the start of a snapshot, and return any error, including an error from the `decoder` factory."""
+    """Test the decryption key by decoding the start of a snapshot. Return the error, or None on success.
+
+    If the `decoder` factory fails, its error is also returned instead of raised.
+    """
     store = archive.store
     key = archive.layout.data(snapshot.id)
 
@@ -207,10 +210,11 @@ def _can_read(path: Path) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class KitPorts:
-    """The dependencies of a kit check. `check_nodes` returns nothing if no nodes are known.
+    """The dependencies that are needed to check a break-glass kit.
 
-    `interval` is the longest time between two scheduled snapshots, or None without a schedule. `find_differences`
-    returns the differences between a snapshot and the current environment.
+    `check_nodes` returns an empty sequence if no nodes are known. `interval` is the longest time between two scheduled
+    snapshots, or None if there is no schedule. `find_differences` compares the environment that is recorded in a
+    snapshot with the current environment.
     """
 
     archive: Archive
@@ -309,7 +313,10 @@ def _check_snapshots(
 
 
 def _read_log(ports: KitPorts) -> ChangeLog | EtcdDrError | None:
-    """Return the change log or the error from listing it. Return None for a cluster with external backups."""
+    """Return the change log, or the error that occurred while listing it.
+
+    Returns None if the cluster is backed up by an external tool.
+    """
     if ports.settings.is_external:
         return None
     try:
@@ -347,7 +354,8 @@ def _check_log(
 def _check_recovery_lock(archive: Archive) -> Iterator[KitCheck]:
     """Check that no unfinished recovery holds the recovery lock and that the store is writable.
 
-    Either problem would block a recovery, and could otherwise go unnoticed until an emergency.
+    A held lock or a read-only store would block a recovery. Without this check, the problem could go unnoticed until an
+    emergency.
     """
     try:
         lock = read_lock(archive)

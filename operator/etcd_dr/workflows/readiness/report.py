@@ -1,8 +1,11 @@
 """Reads the data for a monthly report from the store, and writes the signed report files.
 
-The store is never modified. After one listing, records are read only for the snapshots that were taken or drilled in
-the month and for a few neighbors, so the number of reads does not grow with the store. A backup gap can extend beyond
-the month, so the range is widened until it has a verified snapshot on each side or no snapshots remain.
+The store is listed once and is never modified. Records are read only for the snapshots that were taken or tested in a
+drill during the month, and for a few adjacent snapshots. The number of reads therefore does not depend on the size of
+the store.
+
+A gap between backups can extend beyond the month. To measure such a gap, more snapshots are read until a verified
+snapshot is found both before and after the month, or until no snapshots remain.
 
 Each file is written atomically. The report page is written last, so the files that it refers to already exist.
 """
@@ -80,10 +83,11 @@ def read_month(archive: Archive, month: Month) -> MonthFacts:
 
 
 def _deletions_recorded_since(catalog: Catalog, removals: Iterable[ListedRemoval]) -> datetime | None:
-    """Return the earliest time at which deletions are known to have been recorded, or None if there is no evidence.
+    """Return the time since which snapshot deletions are known to be recorded, or None if it is unknown.
 
-    The evidence is a removal record or a manifest that references earlier snapshots, because one release introduced
-    both features.
+    The result is the time of the oldest removal record, or of the oldest manifest that references earlier snapshots.
+    Such a manifest counts as evidence because the same etcd-dr release introduced both these references and removal
+    records.
     """
     times = [removal.stored.modified_at for removal in removals]
     times += [snapshot.finished_at for snapshot in catalog.snapshots if snapshot.summary.previous is not None]
@@ -92,8 +96,10 @@ def _deletions_recorded_since(catalog: Catalog, removals: Iterable[ListedRemoval
 
 @dataclass(slots=True)
 class _MonthSelector:
-    """Selects the month's snapshots, `neighbors` snapshots on each side, and the snapshots of this month's and the last
-    few earlier drills.
+    """Selects the snapshots that must be read for a monthly report.
+
+    The selection contains the snapshots taken during the month, plus `neighbors` snapshots before and after the month.
+    It also contains the snapshots that were tested in the month's drills or in the last few drills before the month.
     """
 
     month: Month
@@ -111,12 +117,18 @@ class _MonthSelector:
         return [folder for folder in committed if folder.snapshot_id in chosen]
 
     def select_with_neighbors(self, times: Sequence[datetime], entries: Sequence[EntryT]) -> Sequence[EntryT]:
-        """Return the month's entries and their neighbors. `times` must be sorted."""
+        """Return the entries within the month, plus up to `neighbors` entries before and after the month.
+
+        `times` contains the time of each entry and must be sorted.
+        """
         start, end = self._month_bounds(times)
         return entries[max(0, start - self.neighbors) : end + self.neighbors]
 
     def covers_month(self, times: Sequence[datetime], verified_times: Iterable[datetime]) -> bool:
-        """Return whether each side of the month has either a verified snapshot or no more entries to read."""
+        """Return whether enough snapshots have been read before and after the month.
+
+        In each direction, either a verified snapshot must have been found or all entries must have been read.
+        """
         start, end = self._month_bounds(times)
         verified = list(verified_times)
         covers_start = start <= self.neighbors or any(at < self.month.start for at in verified)
@@ -154,7 +166,10 @@ def _read_drills(
 
 
 def _read_drill(archive: Archive, stored: StoreEntry, snapshot: Snapshot) -> list[Verification]:
-    """Return a list with the stored drill result, or an empty list if it is missing, invalid or an untrusted pass."""
+    """Read a drill result from the store and return it in a one-element list.
+
+    The list is empty if the result is missing or invalid, or if it reports success but cannot be trusted.
+    """
     with suppress(ObjectMissing, ManifestInvalid):
         loaded = archive.read(Verification, stored.key)
         drill = loaded.record

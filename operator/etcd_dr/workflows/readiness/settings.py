@@ -77,9 +77,9 @@ class ClusterStoreState:
         return max(last + interval, self.now) if last is not None and interval is not None else None
 
     def objectives(self) -> ObjectivesReport:
-        """Evaluate the recovery objectives.
+        """Evaluate whether the cluster meets its recovery objectives.
 
-        Failed attempts are not considered, because only the operator tracks them.
+        Failed snapshot attempts are not considered, because only the operator tracks them.
         """
         target = self.target
         ledger = self.ledger
@@ -113,7 +113,8 @@ def read_store(target: Target, archive: Archive, *, with_recoveries: bool = Fals
 def lifecycle_problems(target: Target, archive: Archive, catalog: Catalog) -> tuple[LifecycleProblem, ...]:
     """Return the conflicts between the bucket's lifecycle rules and the cluster's retention policy.
 
-    Without a schedule and a policy, as with only `--store`, it is unknown how long snapshots should be kept.
+    If neither a schedule nor a retention policy is configured, no conflicts are reported, because it is unknown how
+    long snapshots should be kept. This is the case if the user specifies only `--store`.
     """
     policy = target.retention.policy
     if target.watch is not None or (target.schedule is None and policy.is_empty):
@@ -128,7 +129,10 @@ def lifecycle_problems(target: Target, archive: Archive, catalog: Catalog) -> tu
 
 
 def drill_max_age(target: Target, *, now: datetime) -> timedelta | None:
-    """Default to twice the drill interval, which tolerates one failed drill. None means no limit."""
+    """Return the maximum acceptable age of the latest restore drill, or None if there is no limit.
+
+    The default is twice the drill interval, so that a single failed drill does not exceed the limit.
+    """
     schedule = drill_schedule(target, cluster=target.name or "")
     return target.drill.max_age or (2 * schedule.longest_gap(now) if schedule is not None else None)
 
@@ -171,8 +175,9 @@ def read_change_log_status(
 ) -> ChangeLogStatus | None:
     """Return the status of the change log, or None if there is no log and recording is disabled.
 
-    The log is listed even if recording is not configured, because a workstation's configuration often omits it. A
-    listing error is reported in the status instead of raised, because the snapshots remain usable.
+    The log is listed even if recording is not configured, because the configuration on a workstation often omits the
+    recording settings. If the listing fails, the error is included in the status instead of being raised, because the
+    snapshots are still usable.
     """
     if target.watch is not None:
         return None

@@ -1,9 +1,9 @@
-"""Recovery steps that wait for the cluster, verify its data and register it in the store.
+"""Recovery steps that wait for the cluster, verify its data and register the cluster in the store.
 
-- While waiting, the steps monitor the etcd processes that the plan started, so that a crash is reported promptly.
+- While waiting, the steps monitor the etcd processes that the recovery started, so that a crash is reported promptly.
 - Members are identified by ID, because their names can be temporarily missing (siderolabs/talos PR 13797).
-- If only the Talos API is configured, hashes are computed from a snapshot of each member. The write test is then
-  skipped, and the journal records the omission.
+- If only the Talos API is configured, hashes are computed from a snapshot of each member. In that case, no test key can
+  be written, and the journal records that this check was skipped.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 
 _PROCESS_CHECK_INTERVAL_SECONDS = 5.0
 _PROMOTION_TIMEOUT_SECONDS = 660.0
-"""Talos stops trying to promote a learner after 10 minutes. A promotion can take 135 s (siderolabs/talos#14097)."""
+"""How long to wait for a learner to be promoted on Talos.
+
+Talos stops trying after 10 minutes. A successful promotion can take 135 seconds (siderolabs/talos#14097).
+"""
 _MAX_HASH_ATTEMPTS = 5
 _AGREEMENT_TIMEOUT_SECONDS = 60.0
 _WRITE_TEST_SKIPPED = "the write test was skipped because no etcd client certificates are configured"
@@ -56,12 +59,13 @@ _SKIPPED_WITHOUT_STORE: StepFacts = {"skipped": "this recovery does not write to
 
 
 def await_joined(step: steps.AwaitJoined, execution: RecoveryExecution) -> StepFacts:
-    """Wait until a joining member has created its WAL, which shows that it has queried its peers' versions.
+    """Wait until a joining member has created its write-ahead log (WAL).
 
-    Through at least etcd 3.5.30, that query has no timeout, and the member does not respond to version queries until
-    its own is complete. Two members that join simultaneously would therefore deadlock
-    (server/etcdserver/cluster_util.go, getVersion). The client port cannot be used for this check, because it may not
-    respond until the cluster has quorum.
+    The WAL shows that the member has finished querying the versions of its peers. In etcd releases up to at least
+    3.5.30, this query has no timeout, and a member does not respond to version queries until its own query is complete.
+    Two members that join at the same time would therefore deadlock (server/etcdserver/cluster_util.go, getVersion).
+
+    The step checks the WAL instead of the client port, because the port may not respond until the cluster has quorum.
     """
     processes = _EtcdProcessMonitor([step.node], execution)
     deadline = execution.limits.node_deadline
@@ -141,9 +145,10 @@ def _format_member(member: Member) -> str:
 def _query_members(
     step: steps.AwaitMembersStep, execution: RecoveryExecution, *, on_denied: Callable[[str], None]
 ) -> tuple[Sequence[Member] | None, Mapping[str, MemberStatus | str]]:
-    """Return the member list, or None if the first address fails, and each member's status or problem.
+    """Query the members, and return the member list and a status or error message for each address.
 
-    Raises NodeFault if a member has failed permanently.
+    The member list is read from the first address, and is None if that request fails. Raises NodeFault if a member has
+    failed permanently.
     """
 
     def list_members() -> Sequence[Member] | None:
@@ -202,7 +207,10 @@ class _EtcdProcessMonitor:
         self._next_check_at = clock.monotonic() + _PROCESS_CHECK_INTERVAL_SECONDS
 
     def _may_be_running(self, name: str) -> bool:
-        """Check only the process, because a full inspection would add load to a node that is starting etcd."""
+        """Return True if etcd is running on the node, or if the node cannot be queried.
+
+        Only the process is checked, because a full inspection would add load to a node that is starting etcd.
+        """
         try:
             return self._execution.node(name).is_etcd_running(deadline=self._execution.limits.node_deadline)
         except NodeError:
@@ -212,9 +220,12 @@ class _EtcdProcessMonitor:
 class _TalosLearnerPromoter:
     """Promotes learners on Talos if the etcd API is configured, and detects learners that are stuck.
 
-    A Talos node retries joining for 30 minutes and promotion for 10 minutes. The Talos API cannot promote a learner,
-    and Talos does not retry after a reboot (siderolabs/talos#13710). A stuck learner blocks the next node from joining.
-    Talos 1.13 and earlier take a minute or two for a promotion that takes a second through the etcd API.
+    A Talos node tries to join the cluster for 30 minutes, and tries to promote its learner for 10 minutes. It does not
+    retry the promotion after a reboot (siderolabs/talos#13710), and the Talos API has no method to promote a learner. A
+    stuck learner prevents the next node from joining.
+
+    Using the etcd API is also faster. The promotion takes about a second, whereas Talos 1.13 and earlier need one or
+    two minutes.
     """
 
     def __init__(self, step: steps.TalosAwaitMembers, execution: RecoveryExecution) -> None:
@@ -278,14 +289,16 @@ def _check_ids(step: steps.AwaitCluster, statuses: Mapping[str, MemberStatus]) -
         if step.cluster_id not in (None, format_etcd_id(status.cluster_id)):
             raise _wrong_endpoint_error(
                 endpoint,
-                f"the endpoint belongs to cluster {format_etcd_id(status.cluster_id)}, but cluster {step.cluster_id} was "
+                f"the endpoint belongs to cluster {format_etcd_id(status.cluster_id)}, but cluster {step.cluster_id} "
+                "was "
                 "expected",
             )
     responding_ids = sorted({format_etcd_id(status.member_id) for status in statuses.values()})
     missing = [f"{name} {member_id}" for name, member_id in step.member_ids.items() if member_id not in responding_ids]
     if missing:
         message = (
-            f"{singular_or_plural(len(missing), 'member', 'members')} {', '.join(missing)} did not respond at any endpoint "
+            f"{singular_or_plural(len(missing), 'member', 'members')} {', '.join(missing)} did not respond at any "
+            "endpoint "
             f"(responding members: {', '.join(responding_ids)})"
         )
         raise _wrong_endpoint_error(", ".join(statuses), message)
@@ -322,7 +335,10 @@ def _check_member_list(
     awaited: Sequence[Member],
     serving: Mapping[str, MemberStatus],
 ) -> None:
-    """On Talos, the step may cover only the joining node, so other listed members need not respond."""
+    """Raise `ConditionNotMet` unless all responding members are listed and all expected members respond.
+
+    On Talos, the second condition is not checked, because the step may query only the joining node.
+    """
     responding_ids = {status.member_id for status in serving.values()}
     listed_ids = {member.id for member in members}
     for address, status in serving.items():
@@ -337,12 +353,14 @@ def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> S
     """Verify the recovered cluster, and raise VerificationFailed if a check fails.
 
     1. All members must be voters, and must report the same member list and leader.
-    2. All members must have the same HashKV at one revision. For restored data, it must match the predicted hash.
+    2. All members must report the same HashKV for the same revision. If data was restored, the hash must also match the
+       predicted hash.
     3. The revision must be at least the highest previously observed revision, and there must be no alarms.
-    4. A test key is written through each member, read through another member and deleted. This comes last because it
-       changes the hash.
+    4. A test key is written through each member, read through another member and deleted. This check runs last because
+       it changes the hash.
 
-    Each check is retried separately during a leader election. The `not_compared` result describes any skipped checks.
+    If a leader election interrupts a check, that check is retried. The `not_compared` field of the result describes any
+    skipped checks.
     """
     membership = execution.retry(partial(_check_agreement, step, execution, set()), seconds=_AGREEMENT_TIMEOUT_SECONDS)
     etcd_execution = execution.using_etcd_api()
@@ -353,7 +371,10 @@ def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> S
 
 
 def _endpoints_on_nodes(step: steps.VerifyCluster, execution: RecoveryExecution) -> Sequence[str]:
-    """Prefer endpoints on the step's nodes, because other nodes may be down until a later recovery repairs them."""
+    """Return the etcd endpoints on the step's nodes, or all endpoints if none are on those nodes.
+
+    Other nodes are avoided because they may be down until a later recovery repairs them.
+    """
     hosts = {url_host_port(f"//{node}")[0] for node in step.contact_points}
     endpoints = execution.ports.connector.endpoints
     return [endpoint for endpoint in endpoints if url_host_port(endpoint)[0] in hosts] or endpoints
@@ -362,7 +383,11 @@ def _endpoints_on_nodes(step: steps.VerifyCluster, execution: RecoveryExecution)
 def _check_agreement(
     step: steps.VerifyCluster, execution: RecoveryExecution, previous_mismatches: set[str]
 ) -> StepFacts:
-    """A mismatch that occurs twice indicates two separate clusters rather than a membership change in progress."""
+    """Check that all members report the same member list and leader, and return a summary of the membership.
+
+    If the lists differ, `ConditionNotMet` is raised, because a membership change may be in progress. If the same
+    difference is seen a second time, VerificationFailed is raised, because the nodes have formed two separate clusters.
+    """
 
     def query(address: str) -> tuple[Sequence[Member], MemberStatus]:
         with open_member(address, step, execution) as member:
@@ -439,9 +464,9 @@ def _read_hashes(
 ) -> dict[str, HashKv]:
     """Return each member's hash at `revision`, which defaults to the first member's current revision.
 
-    If a concurrent compaction makes the hashes incomparable, all members are queried again. For a revision that was
-    just compacted, some members return a cached hash from before the compaction (mvcc/hash.go, HashStorage). If
-    `revision` is None, a test write therefore advances the revision before the retry.
+    If a concurrent compaction makes the hashes incomparable, all members are queried again. If `revision` is None, a
+    test key is written before the retry to advance the revision. This is necessary because some members return an
+    outdated, cached hash for a revision that was just compacted (mvcc/hash.go, HashStorage).
     """
     endpoints = list(member_ids)
 
@@ -608,9 +633,10 @@ def _check_alarms(alarms: Sequence[Alarm], execution: RecoveryExecution) -> None
 
 
 def _write_and_read(endpoints: Sequence[str], execution: RecoveryExecution) -> int:
-    """Test every member, because each has its own database and quota, and may be an API server's only endpoint.
+    """Write a test key through each member, read it through another member, and return the last revision.
 
-    Return the revision of the last write.
+    Every member is tested, because each member has its own database and quota, and may be the only endpoint that an API
+    server uses.
     """
     key = f"etcd-dr/recovery-check/{execution.recovery_id}".encode()
     deadline = execution.limits.change_deadline
@@ -640,7 +666,8 @@ def _quota_exceeded_error(endpoint: str, execution: RecoveryExecution) -> Verifi
         "the member's database still exceeds its quota, so the cluster rejects all writes",
         subject=endpoint,
         next_step=hint(
-            f"Increase --quota-backend-bytes on every member. Set it in {platform.settings_location}. etcd recommends at most "
+            f"Increase --quota-backend-bytes on every member. Set it in {platform.settings_location}. etcd recommends "
+            "at most "
             "8 GiB.",
             "Restart the members one at a time, then disarm the alarm:",
             ShellCommand(platform.etcdctl_on_any_member("alarm disarm")),

@@ -1,7 +1,8 @@
 """Build and verify the data directories of a new cluster from the fetched source database.
 
-The database is restored once and shared (`MemberRestoreRequest.database`). Each directory must have the planned IDs in
-its WAL and the HashKV predicted from the source. An existing directory is rebuilt only if it fails these checks.
+The database is restored once and reused for all members (see `MemberRestoreRequest.database`). In each directory, the
+WAL must contain the IDs from the plan, and the database must have the HashKV that was predicted from the source. An
+existing directory is rebuilt only if it fails these checks.
 """
 
 from __future__ import annotations
@@ -56,7 +57,10 @@ def _server_version(execution: RecoveryExecution) -> EtcdVersion | None:
 
 
 def predicted_hash(execution: RecoveryExecution) -> HashKv | None:
-    """Return the HashKV expected of the new cluster, or None if no data is restored or the source has no hash."""
+    """Return the expected HashKV of the new cluster.
+
+    Returns None if the recovery restores no data or if the source database has no known hash.
+    """
     bump = planned_bump(execution)
     if bump is None:
         return None
@@ -195,9 +199,10 @@ def _integer_fact(facts: StepFacts, name: str) -> int:
 def install_from_store(
     step: PlaceData, node: FetchingNode, execution: RecoveryExecution, *, size_bytes: int
 ) -> StepFacts:
-    """Try to speed up the transfer by having the node download the snapshot directly from the store.
+    """Try to install a member's data by having its node download the snapshot directly from the store.
 
-    The installed directory is identical to the locally verified directory.
+    This is faster than sending the data from this machine. The resulting data directory is identical to the directory
+    that was built and verified locally.
     """
     fetch = next((planned for planned in execution.plan.steps if isinstance(planned, FetchSnapshot)), None)
     if fetch is None:

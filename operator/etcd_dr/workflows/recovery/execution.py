@@ -1,9 +1,9 @@
-"""The state that recovery steps share: the plan, the dependencies, the timeouts and the results of earlier steps.
+"""The state that recovery steps share: the plan, dependencies, timeouts and results of earlier steps.
 
-- The steps of a phase run concurrently, so the results of other steps are always read from the journal.
-- Transfer timeouts grow with the amount of data, so that they do not limit the database size.
-- A leader election can interrupt a request that has already taken effect. A retried action must first check the current
-  state.
+- The steps of a phase run concurrently, so a step always reads the results of other steps from the journal.
+- Transfer timeouts grow with the amount of data, so that large databases do not cause timeouts.
+- A leader election can interrupt a request that has already taken effect. An action that is retried must therefore
+  check the current state first.
 """
 
 from __future__ import annotations
@@ -50,10 +50,10 @@ from etcd_dr.workflows.snapshots.take import TakeSnapshotDependencies
 
 _GIB = 1 << 30
 _RETRY_SECONDS = 30.0
-"""The default time limit for retries.
+"""The default time limit for retrying a request.
 
-An election takes a few seconds, and etcd rejects membership changes until all members have been connected for 5 seconds
-(HealthInterval in server.go).
+The limit must cover two delays. A leader election takes a few seconds, and etcd rejects membership changes until all
+members have been connected for 5 seconds (HealthInterval in server.go).
 """
 
 ResultT = TypeVar("ResultT")
@@ -97,9 +97,10 @@ TALOS_LIMITS = RecoveryLimits(call_deadline=10.0, poll_interval_seconds=1.0)
 
 
 def talos_recovery_limits(*, request_seconds: float, reboot_seconds: float, snapshot: SnapshotLimits) -> RecoveryLimits:
-    """Return the recovery timeouts for Talos. Configured request timeouts are raised to at least `TALOS_LIMITS`.
+    """Return the recovery timeouts for Talos, using `TALOS_LIMITS` as the minimum for request timeouts.
 
-    These timeouts do not cover operations that Talos times itself, such as joining or promoting a member.
+    These timeouts do not apply to operations for which Talos has its own timeout, such as joining the cluster or
+    promoting a member.
     """
     minimum = TALOS_LIMITS
     return replace(
@@ -152,7 +153,10 @@ class RecoveryPorts:
 
     @property
     def shared_archive(self) -> Archive | None:
-        """The archive for the lock, the cluster marker and new snapshots, or None if nothing is written to a store."""
+        """The archive that stores the recovery lock, the cluster marker and new snapshots.
+
+        The value is None if the recovery does not write to a store.
+        """
         return self.tools.archive if self.has_store and not self.without_store else None
 
 
@@ -175,10 +179,13 @@ class SharedRestore:
         self._has_failed = False
 
     def restore(self, restore: Callable[[Path | None], Path]) -> None:
-        """Call `restore` with the path of the first restored database, or with None if this is the first call.
+        """Run the `restore` callback, allowing it to reuse the database that the first caller restored.
 
-        `restore` must return the path of its database. Later callers wait for the first one, and raise Cancelled if it
-        failed, so that the cause is reported only once. The next run tries the restore again.
+        The callback receives the path of the first restored database, or None on the first call. It must return the
+        path of the database that it created.
+
+        Later callers wait for the first call to finish. If the first call failed, they raise Cancelled, so that the
+        error is reported only once. The next run of the recovery attempts the restore again.
         """
         with self._restore_lock:
             if self._has_failed:
@@ -297,7 +304,7 @@ class RecoveryExecution:
             yield connection
 
     def using_etcd_api(self) -> RecoveryExecution | None:
-        """Return an execution that reaches the members through the etcd API, or None if only Talos is configured."""
+        """Return a `RecoveryExecution` that uses the etcd API, or None if only the Talos API is configured."""
         if self.ports.talos is None:
             return self
         if self.ports.etcd is None:
@@ -306,7 +313,7 @@ class RecoveryExecution:
 
     @property
     def cluster_id(self) -> int | None:
-        """The ID of the cluster that the recovery creates, or of the existing cluster if it creates none."""
+        """The ID of the new cluster, or the ID of the existing cluster if the recovery does not replace it."""
         if get_platform(self.plan.platform).has_machine_api:
             return None  # Talos does not report etcd's cluster ID
         if (
@@ -323,11 +330,12 @@ class RecoveryExecution:
     ) -> ResultT:
         """Call `action` until it succeeds, for up to `seconds` after the first failure.
 
-        The action is retried if it raises `ConditionNotMet`, if a member does not respond, or if etcd rejects it for
-        one of the `retryable_reasons`. Talos does not forward the reason, so every rejection is retried on Talos.
+        The action is retried if it raises `ConditionNotMet`, if a member does not respond, or if etcd rejects the
+        request for one of the `retryable_reasons`. On Talos, every rejected request is retried, because the Talos API
+        does not report the reason.
 
-        Raises MemberTimeout with the last problem if the time runs out. AccessDenied, TlsRefused and errors other than
-        EtcdError propagate immediately.
+        If the time limit is reached, MemberTimeout is raised and describes the last failure. AccessDenied, TlsRefused
+        and errors other than EtcdError propagate immediately.
         """
         clock = self.context.clock
         deadline = float("inf")

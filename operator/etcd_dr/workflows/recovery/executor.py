@@ -1,12 +1,12 @@
-"""Execute or undo the steps of a recovery plan, with a journal entry before and after each step.
+"""Execute or undo the steps of a recovery plan, and write a journal entry before and after each step.
 
 - The steps of a phase run concurrently. If a step fails, the others finish, but the next phase does not start.
-- Steps must be idempotent, because an interrupted step runs again when the recovery is resumed. Each step returns
-  the values that later steps and the report need, or raises an error.
-- Cancellation is checked between steps and during every wait.
-- Missing local files are recreated if they are still needed, because the recovery may have started on another machine.
-- Resuming restarts any etcd process that the recovery started and that has since exited, because not every service
-  manager keeps retrying until the user has fixed the cause.
+- Steps must be idempotent, because an interrupted step runs again when the recovery is resumed. Each step returns the
+  values that later steps and the report need, or raises an error.
+- Cancellation is checked between steps and while a step is waiting.
+- Local files can be missing if the recovery started on another machine. They are recreated if they are still needed.
+- If an etcd process that the recovery started has exited, it is restarted when the recovery is resumed. This is
+  necessary because some service managers stop restarting etcd before the user has fixed the problem.
 """
 
 from __future__ import annotations
@@ -183,7 +183,8 @@ def _pending_step_ids(execution: RecoveryExecution) -> set[str]:
 def _run_phase(steps: Sequence[Step], execution: RecoveryExecution, *, undo: bool = False) -> None:
     """Run the steps of one phase concurrently.
 
-    If several steps raise, StepFailed takes precedence over HandsNeeded, which takes precedence over Cancelled.
+    If several steps raise errors, only one error is propagated. The order of precedence is StepFailed, HandsNeeded,
+    Cancelled.
     """
     cancellation = execution.context.cancellation
     if cancellation.is_cancelled:
@@ -277,7 +278,10 @@ def _step_failed_error(
 
 
 def _is_verified(execution: RecoveryExecution) -> bool:
-    """Return whether the recovered cluster passed verification, after which failed steps do not affect its data."""
+    """Return whether the recovered cluster has passed verification.
+
+    Steps that fail after the verification do not affect the cluster's data.
+    """
     return execution.facts_of("verify-cluster", "talos-verify") is not None
 
 

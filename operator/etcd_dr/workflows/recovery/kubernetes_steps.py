@@ -1,9 +1,9 @@
-"""Final recovery steps that restart and verify a Kubernetes control plane run by the kubelet.
+"""Final recovery steps that restart and verify a Kubernetes control plane that is run by the kubelet.
 
 - Each node's kube-apiserver is queried directly, with that node's admin kubeconfig.
 - If an API server is inaccessible, for example because of a firewall, the journal records that the check was skipped.
-  This is not a failure, because etcd has already been verified.
-- Revisions distinguish restored objects from objects written after the restore.
+  The step does not fail, because etcd has already been verified.
+- The steps use an object's revision to determine whether the object was restored or was written after the restore.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ _LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
 _UNAUTHORIZED = 401
 _DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0
 _KUBELET_FAST_RETRY_SECONDS = 8.0
-"""How long a newly started kubelet retries the API server every few seconds, before it backs off to 6 to 60 s."""
+"""The period during which a newly started kubelet tries to reach the API server every few seconds.
+
+After this period, the kubelet waits 6 to 60 seconds between attempts.
+"""
 _ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
 ResultT = TypeVar("ResultT")
 
@@ -43,8 +46,8 @@ class _ApiServerInaccessible(Exception):
 class _ApiServerPoller:
     """Polls one node's kube-apiserver until a check passes or the monotonic time `expires_at` is reached.
 
-    A server that still drops packets after `dropped_seconds` is considered inaccessible, because a server that is
-    merely down would reject the connection.
+    If connection attempts still get no response after `dropped_seconds`, the server is considered inaccessible from
+    this machine. If the server were only stopped, the node would refuse the connection instead of dropping the packets.
     """
 
     node: str
@@ -120,13 +123,14 @@ def _open_api_server(
 
 
 def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecution) -> StepFacts:
-    """Start the control plane on one node before the others, and wait until a test pod has run.
+    """Start the control plane on one node before the other nodes, and wait until a test pod has run.
 
     Node errors and timeouts are recorded in the journal but do not fail the step.
 
     The kubelet is restarted while kube-apiserver starts, because a later restart would interrupt pod startup.
-    kube-scheduler and kube-controller-manager start only after kube-apiserver responds. Otherwise, they would be denied
-    until it has loaded its roles, and would wait 2 to 4.4 s to retry leader election (client-go, leaderelection).
+    kube-scheduler and kube-controller-manager are started only after kube-apiserver responds. If they started before
+    kube-apiserver had loaded its RBAC roles, their requests would be denied, and they would wait 2 to 4.4 seconds
+    before retrying leader election (client-go, leaderelection).
     """
     clock = execution.context.clock
     node = execution.node(step.node)
@@ -170,7 +174,7 @@ def restart_kubelet(step: steps.RestartKubelet, execution: RecoveryExecution) ->
 
 
 def remove_addresses(step: steps.RemoveAddresses, execution: RecoveryExecution) -> StepFacts:
-    """Delete the API server address keys that have not been updated since the restore."""
+    """Delete the etcd keys that hold API server addresses and have not been updated since the restore."""
     restored_revision = _restored_revision(execution)
     limits = execution.limits
     removed = []

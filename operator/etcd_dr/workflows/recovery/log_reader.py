@@ -31,7 +31,10 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.replay import ChangeReplay
 
 _MAX_DISCARDED_LOG_BYTES = 64 << 20
-"""The limit on stored change log bytes read to list discarded changes. It covers about a day of a busy cluster."""
+"""The maximum number of bytes to read from the change log when listing the changes that a restore discards.
+
+A busy cluster adds about this much to the stored log in one day.
+"""
 _FEED_TIMEOUT_SECONDS = 10.0
 
 
@@ -39,8 +42,9 @@ _FEED_TIMEOUT_SECONDS = 10.0
 class RecoveryLogReader:
     """Reads the change log to validate a restore point and list the changes that a restore would discard.
 
-    No database is built. A read error is reported in the result, and limits the plan to the readable part of the log.
-    If `feeds` is set, changes that are not in the log yet are read from a running member.
+    The reader does not build a database. If part of the log cannot be read, the error is reported in the result, and
+    the recovery plan can use only the readable part. If `feeds` is set, changes that are not in the log yet are read
+    from a running member.
     """
 
     archive: Archive
@@ -52,8 +56,8 @@ class RecoveryLogReader:
     ) -> LogReadResult:
         """Read the change log up to the selected restore point.
 
-        If the user specified the restore point (`is_explicit`), also list all later changes. The most recent changes
-        are read from the first of `endpoints`. Raises Cancelled.
+        If the user specified the restore point (`is_explicit`), the result also lists all later changes. The most
+        recent changes are read from the first endpoint in `endpoints`. Raises Cancelled if the operation is canceled.
         """
         requested = selection.restore_point
         problem = ""
@@ -106,12 +110,14 @@ class RecoveryLogReader:
                     break
                 if span.first > later.revision + MIN_BUMP:
                     notes.append(
-                        f"some of the changes recorded before {format_timestamp(span.since)} are no longer in the cluster, "
+                        f"some of the changes recorded before {format_timestamp(span.since)} are no longer in the "
+                        "cluster, "
                         "because an earlier recovery discarded them"
                     )
                 elif span.first > later.revision + 1:
                     notes.append(
-                        f"changes between {format_timestamp(until)} and {format_timestamp(span.since)} were not recorded"
+                        f"changes between {format_timestamp(until)} and {format_timestamp(span.since)} were not "
+                        "recorded"
                     )
                 changes = self._open_changes(RestorePoint(requested.snapshot, span.segments, span.until, span.last))
                 changes.revision = max(later.revision, span.first - 1)
@@ -123,7 +129,8 @@ class RecoveryLogReader:
                     return later.summarize(since=since, until=until, notes=notes)
             if external_restore_at is not None:
                 notes.append(
-                    f"changes after {format_timestamp(external_restore_at)} are not listed because the cluster's revision "
+                    f"changes after {format_timestamp(external_restore_at)} are not listed because the cluster's "
+                    "revision "
                     "went backward when another tool restored a snapshot"
                 )
             elif endpoints and self.feeds is not None:
@@ -143,7 +150,8 @@ class RecoveryLogReader:
         has_gap = first > later.revision + 1
         later.add(member.changes(since=first))
         note = (
-            f"changes between {format_timestamp(since)} and revision {first - 1} cannot be listed because etcd has already "
+            f"changes between {format_timestamp(since)} and revision {first - 1} cannot be listed because etcd has "
+            "already "
             "compacted them"
         )
         return [note] if has_gap else []

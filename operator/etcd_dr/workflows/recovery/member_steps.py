@@ -1,10 +1,12 @@
-"""Recovery steps that change a running cluster: membership changes, compaction, defragmentation and disarming alarms.
+"""Recovery steps that change the membership of a running cluster, free database space and disarm alarms.
 
-- `RecoveryMemberClient` uses the etcd API if a step lists endpoints, and the Talos API if it lists nodes.
-- The Talos API cannot compact, hash or write keys. These operations require etcd client certificates.
+- `RecoveryMemberClient` uses the etcd API if a step lists endpoints, and the Talos API if the step lists nodes.
+- The Talos API cannot compact the database, compute hashes or write keys. These operations require etcd client
+  certificates.
 - The steps are idempotent, because they look up members by ID or peer URLs.
-- A NOSPACE alarm returns on the next write unless space has been freed. A later test write checks this. If the etcd API
-  is unavailable, the database sizes are checked before the alarm is disarmed.
+- Unless space has been freed, etcd raises a disarmed NOSPACE alarm again on the next write. A later step writes a test
+  key to detect this. If the etcd API is unavailable, the database sizes are checked instead, before the alarm is
+  disarmed.
 """
 
 from __future__ import annotations
@@ -39,10 +41,10 @@ from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_
 from etcd_dr.workflows.recovery.talos_steps import describe_etcd_service, has_failed, inspect_talos_node, is_serving
 
 RETRYABLE_MEMBERSHIP_REASONS = ("unhealthy", "not-ready", "id-removed", "exists", "not-found", "not-learner")
-"""Error reasons after which a membership change is retried with a fresh member list.
+"""The etcd error reasons that cause a membership change to be retried with a fresh member list.
 
-The first three mean that etcd is not ready. The last three mean that the change is already applied, which happens if a
-request interrupted by a leader election commits after the list was read.
+The first three reasons mean that etcd is not ready. The last three mean that the change has already been applied. This
+happens if a leader election interrupts a request, and etcd commits that request after the member list was read.
 """
 _RESTART_INTERVAL_SECONDS = 3.0
 _MAX_RESTARTS = 5
@@ -187,7 +189,8 @@ def open_member(address: str, step: steps.MemberStep, execution: RecoveryExecuti
 def open_member_with_quorum(step: steps.MemberStep, execution: RecoveryExecution) -> Iterator[RecoveryMemberClient]:
     """Yield a client for the first member that has quorum in the cluster being recovered.
 
-    If all fail, AccessDenied takes precedence over the last error because it is more useful to the user.
+    If no member is usable, the last error is raised. However, if any member denied access, AccessDenied is raised
+    instead, because it is more useful to the user.
     """
     failure: EtcdError | None = None
     for address in step.contact_points or execution.ports.connector.endpoints:
@@ -277,8 +280,9 @@ def remove_learner(step: steps.AddLearner, execution: RecoveryExecution) -> Step
 def promote_learner(step: steps.PromoteLearner, execution: RecoveryExecution) -> StepFacts:
     """Promote the learner once it is running and has caught up with the leader.
 
-    The leader checks only replication progress, even if the learner has exited (server.go, isLearnerReady). Promoting a
-    stopped learner would put quorum at risk.
+    The leader checks only the replication progress, so it would also promote a learner that has exited (server.go,
+    isLearnerReady). This step checks that the learner is running, because promoting a stopped learner would put quorum
+    at risk.
     """
     joining = _JoiningProcess(step, execution)
 
@@ -299,8 +303,9 @@ def promote_learner(step: steps.PromoteLearner, execution: RecoveryExecution) ->
 def _find_leader_endpoint(client: RecoveryMemberClient, execution: RecoveryExecution) -> str:
     """Return the leader's configured endpoint, or the client's endpoint if the leader cannot be found.
 
-    A follower forwards a promotion without the client certificate's identity, and older releases forward no credentials
-    at all (etcd-io/etcd#20757). A forwarded promotion can therefore fail if authentication is enabled.
+    A request to promote a learner should go directly to the leader, because a forwarded request can fail if
+    authentication is enabled. Followers do not forward the identity from the client certificate, and older etcd
+    releases forward no credentials at all (etcd-io/etcd#20757).
     """
     deadline = execution.limits.call_deadline
     leader_id = client.status(deadline=deadline).leader_id
@@ -312,15 +317,19 @@ def _find_leader_endpoint(client: RecoveryMemberClient, execution: RecoveryExecu
 
 
 def remove_promoted(step: steps.PromoteLearner, execution: RecoveryExecution) -> StepFacts:
-    """Remove the promoted member, because the abort is about to revert its data directory."""
+    """Undo a promotion by removing the member from the cluster.
+
+    The member must be removed because aborting the recovery also reverts the member's data directory.
+    """
     return {"removed": _remove_matching(step, execution, lambda member: _has_urls(member, step.peer_urls))}
 
 
 class _JoiningProcess:
-    """Restarts the etcd process of a joining member if it exits.
+    """Restarts the etcd process of a joining member if the process exits.
 
-    A joining member reads the member list from the first peer that responds. It exits with "member count is unequal" if
-    that peer has not applied the addition yet (server/etcdserver/bootstrap.go). Not every service manager restarts it.
+    A joining member reads the member list from the first peer that responds. If that peer does not list the new member
+    yet, etcd exits with "member count is unequal" (server/etcdserver/bootstrap.go). Some service managers do not
+    restart etcd automatically.
     """
 
     def __init__(self, step: steps.PromoteLearner, execution: RecoveryExecution) -> None:
@@ -336,9 +345,9 @@ class _JoiningProcess:
         self._next_restart_at = execution.context.clock.monotonic() + _RESTART_INTERVAL_SECONDS
 
     def ensure_running(self) -> None:
-        """Raise `ConditionNotMet` if etcd has exited, or NodeFault after too many restarts.
+        """If etcd has exited, restart it and raise `ConditionNotMet` so that the caller keeps waiting.
 
-        If the node cannot be inspected, etcd is assumed to be running.
+        Raises NodeFault after too many restarts. If the node cannot be inspected, etcd is assumed to be running.
         """
         execution = self._execution
         start = self._start_step
@@ -410,10 +419,11 @@ def compact_history(step: steps.CompactHistory, execution: RecoveryExecution) ->
 
 
 def _is_restored_within_quota(member: RecoveryMemberClient, execution: RecoveryExecution) -> bool:
-    """Return whether this is a newly restored cluster whose database fits its quota.
+    """Return whether the cluster was newly restored and its database is within the quota.
 
-    This cannot always be determined during planning. Data from a surviving member includes a NOSPACE alarm if it is
-    full. Other data, such as a snapshot with replayed changes, is also checked by size.
+    The answer is not always known when the plan is created. If the data came from a surviving member, checking for a
+    NOSPACE alarm is sufficient, because a full database includes that alarm. For other sources, such as a snapshot with
+    replayed changes, the database size is checked as well.
     """
     if execution.plan.expected is None or any(alarm.kind == "NOSPACE" for alarm in member.alarms()):
         return False
@@ -445,8 +455,9 @@ def defragment_member(step: steps.DefragmentMember, execution: RecoveryExecution
 def await_compaction(status: Callable[..., MemberStatus], pause: Pause, limits: RecoveryLimits) -> None:
     """Wait until the member's in-use database size stops shrinking.
 
-    etcd compacts in the background, including after a restore, and defragmentation cannot reclaim space that is freed
-    later. Return immediately if the member does not report its in-use size.
+    etcd compacts the database in the background, including after a restore. Defragmentation must wait for the
+    compaction, because it reclaims only space that is already free. Returns immediately if the member does not report
+    its in-use size.
     """
     min_in_use = None
     stable_polls = 0
@@ -462,9 +473,10 @@ def await_compaction(status: Callable[..., MemberStatus], pause: Pause, limits: 
 
 
 def disarm_alarms(step: steps.DisarmAlarms, execution: RecoveryExecution) -> StepFacts:
-    """Disarm the planned alarms.
+    """Disarm the etcd alarms that are listed in the plan.
 
-    Raises VerificationFailed if other alarms would be disarmed, a database is still full, or an alarm returns.
+    Raises VerificationFailed if this would also disarm other alarms, if a database is still full, or if etcd raises an
+    alarm again.
     """
     kinds = set(step.alarm_kinds)
     disarmed: dict[str, None] = {}  # Used as an ordered set.
@@ -506,9 +518,9 @@ def disarm_alarms(step: steps.DisarmAlarms, execution: RecoveryExecution) -> Ste
 
 
 def _check_quota(step: steps.DisarmAlarms, execution: RecoveryExecution) -> None:
-    """Raise VerificationFailed if a Talos node's database is nearly at its quota.
+    """Raise VerificationFailed if the database on a Talos node has almost reached its quota.
 
-    etcd's default quota is assumed if the client lacks the os:reader role.
+    Reading the configured quota requires the os:reader role. Without that role, etcd's default quota is assumed.
     """
     deadline = execution.limits.call_deadline
     for name in step.contact_points:

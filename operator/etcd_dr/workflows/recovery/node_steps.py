@@ -1,9 +1,9 @@
 """Recovery steps that use a shell on the nodes to stop and start services, and to copy and replace data.
 
-- Each node records its previous state under the recovery ID (see `ports/control_plane.py`). Steps can therefore be
-  repeated or undone, even if the response to the first call was lost.
-- etcd is stopped again before data is moved, in case it was restarted and is writing to the directory.
-- Existing companion files are never overwritten unless the user requested it.
+- Each node records its original state under the recovery ID (see `ports/control_plane.py`). A step can therefore be
+  repeated or undone, even if the node's response to the first attempt was lost.
+- etcd is stopped again before a data directory is moved, in case etcd was restarted and is writing to the directory.
+- Existing companion files (control-plane files) are overwritten only at the user's request.
 """
 
 from __future__ import annotations
@@ -103,7 +103,11 @@ def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
 
 
 def _final_revision(node: Node, execution: RecoveryExecution) -> StepFacts:
-    """Return a stopped member's revision if the report needs it to count the writes since the plan was created."""
+    """Return the final revision of a stopped member as a step result.
+
+    The recovery report uses this revision to count the writes made since the plan was created. The result is empty if
+    the revision is not needed or cannot be read.
+    """
     if execution.plan.facts.standing != QuorumStatus.HELD or execution.plan.chosen.loss.revisions is None:
         return {}
     try:

@@ -1,10 +1,11 @@
 """Assess a cluster, propose recovery methods and create a plan, without changing anything.
 
-- Timeouts and errors are recorded as results.
-- The assessment waits for a leader election to finish, because it would otherwise recommend the wrong method.
-- If the store or an unreachable member is ahead of the running cluster, the members are queried again to rule out a
-  concurrent write.
-- Hashes are read only if that is harmless or there are signs of divergence.
+- If a query fails or times out, the failure is recorded in the assessment instead of being raised.
+- If a leader election is in progress, the assessment waits for it to finish, to avoid recommending the wrong method.
+- If the store or an unreachable member appears to have newer data than the running cluster, the members are queried
+  again, because a concurrent write could explain the difference.
+- Computing a database hash blocks a member. Hashes are therefore requested only if the database is small, the cluster
+  has no quorum, or there are signs that the members have diverged.
 """
 
 from __future__ import annotations
@@ -74,9 +75,15 @@ ValueT = TypeVar("ValueT")
 _GRACE_SECONDS = 1.0
 _POLL_INTERVAL_SECONDS = 0.5
 _ELECTION_WAIT_SECONDS = 10.0
-"""An election takes one or two election timeouts, which default to one second each."""
+"""How long to wait for a leader election to finish.
+
+An election lasts for one or two election timeouts, and etcd's default election timeout is one second.
+"""
 _STORE_TIMEOUT_SECONDS = 180.0
-"""The timeout is long because every manifest must be read to find the highest revision."""
+"""The timeout for reading the snapshot catalog from the store.
+
+The timeout is long because every manifest must be read to find the highest revision.
+"""
 _METHODS_NEEDING_COMPANIONS = (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD, RecoveryMethod.REPLACE)
 
 
@@ -115,7 +122,10 @@ def assess_cluster(
     statements: Mapping[str, UserDeclaration] | None = None,
     apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
 ) -> AssessmentResult:
-    """Assess the cluster. `apply_trust` adds the snapshots that the user explicitly trusts to the catalog."""
+    """Assess the state of the cluster.
+
+    `apply_trust` receives the snapshot catalog and adds any snapshots that the user has explicitly chosen to trust.
+    """
     clock = ports.context.clock
     control_plane = ports.control_plane
     store = ports.store
@@ -199,8 +209,9 @@ def assess_cluster(
 def _start_query(
     tasks: Lanes, name: str, query: Callable[[], ValueT], *, timeout_failure: Failure, until: float
 ) -> Callable[[], ProbeResult[ValueT]]:
-    """Start `query` in a thread, and return a function that waits for it until shortly after the monotonic time
-    `until`.
+    """Start `query` in a thread, and return a function that waits for the result.
+
+    The returned function stops waiting shortly after the monotonic time `until`.
     """
     results: list[ProbeResult[ValueT]] = [ProbeResult.failed(timeout_failure)]
 
@@ -278,7 +289,7 @@ def _read_member_hashes(
 
 @dataclass(frozen=True, slots=True)
 class PlanAuthor:
-    """The user (`user@host`) and the etcd-dr version that create a plan."""
+    """The user (`user@host`) who creates a plan, and the etcd-dr version that is used to create it."""
 
     made_by: str
     tool_version: str
@@ -339,10 +350,12 @@ def plan_recovery(
     options: PlanOptions = DEFAULT_OPTIONS,
     find_lost: Callable[[Snapshot], MissingCompanions] | None = None,
 ) -> Plan:
-    """Create a plan for `chosen`, which defaults to the method in `options` or else the recommended method.
+    """Create a plan for the recovery method `chosen`.
 
-    `find_lost` reports which of a snapshot's companion files are missing from the nodes. Raises NothingPossible if no
-    method can be used, and UsageError if there is nothing to recover.
+    If `chosen` is None, the method specified in `options` is used. If `options` specifies no method, the recommended
+    method is used. `find_lost` reports which of a snapshot's companion files are missing from the nodes.
+
+    Raises NothingPossible if no method can be used, and UsageError if there is nothing to recover.
     """
     selected = chosen or choose_candidate(candidates, options, assessment=result.assessment)
     rejected = [candidate for candidate in candidates if candidate is not selected]
@@ -373,8 +386,9 @@ def snapshot_with_companions(result: AssessmentResult, candidate: Candidate) -> 
 def current_plan_facts(plan: Plan, result: AssessmentResult) -> PlanFacts:
     """Return the current values of the facts that the plan depends on.
 
-    The assessment must use the same user statements as the plan. The plan's snapshot counts as lost if it is missing or
-    damaged, but not if the store is unavailable.
+    `result` must be based on the same user declarations about lost and intact members as the plan. If the plan's
+    snapshot is missing or damaged, the returned snapshot ID is empty. If the store is unavailable, the snapshot is
+    assumed to still exist.
     """
     snapshot_id = plan.facts.snapshot_id
     catalog = result.catalog.value

@@ -100,7 +100,10 @@ def check_plan(
 
 
 def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
-    """Replace `check_plan` for a Talos cluster with quorum, because the planner never wipes such a cluster."""
+    """Check the local disk space and the bootstrap node for restoring a Talos cluster that still has quorum.
+
+    This function is used instead of `check_plan`, because the planner never creates a plan that wipes such a cluster.
+    """
     database_bytes = snapshot.summary.database_bytes
     yield _check_local_disk(local_bytes_needed(database_bytes, assessment.members), ports)
     member, problem = choose_bootstrap_member(assessment, choose_new_members(assessment), database_bytes)
@@ -187,12 +190,18 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
             next_step = hint("Check the node:", ShellCommand("etcd-dr doctor"))
         elif report.blocking_mount_point:
             problem = f"{report.blocking_mount_point} is a mount point, so the old data cannot be moved aside"
-            next_step = f"Change the disk's mount point from {report.blocking_mount_point} to {PurePosixPath(report.blocking_mount_point).parent}."
+            next_step = (
+                f"Change the disk's mount point from {report.blocking_mount_point} to "
+                f"{PurePosixPath(report.blocking_mount_point).parent}."
+            )
         elif report.disk is None:
             yield warning_check(f"node {name}", f"{report.location}: the free disk space is unknown")
             continue
         else:
-            problem = f"the disk has {format_size(report.disk.free_bytes)} free, and the restore needs {format_size(needed_bytes)}"
+            problem = (
+                f"the disk has {format_size(report.disk.free_bytes)} free, and the restore needs "
+                f"{format_size(needed_bytes)}"
+            )
             next_step = f"Free disk space on the file system of {member.launch.data_dir}. Do not delete etcd's files."
             if report.disk.free_bytes >= needed_bytes:
                 yield passed_check(f"node {name}", f"{report.location}: {problem}")

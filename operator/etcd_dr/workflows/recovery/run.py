@@ -1,11 +1,12 @@
 """Run a confirmed recovery plan, or resume or abort an interrupted recovery.
 
-1. Lock the local workspace against other processes, acquire the store's lock against other machines, and save the plan.
-2. Before the first step, block pod scheduling for a StatefulSet and check that the plan is still up to date.
+1. Lock the local workspace to exclude other processes, acquire the recovery lock in the store to exclude other
+   machines, and save the plan.
+2. If etcd runs in a StatefulSet, block pod scheduling. Before the first step, check that the plan is still up to date.
 3. Execute or undo the steps (see `executor.py`).
-4. Write the final journal entry and the report, unblock pod scheduling and release the lock.
+4. Write the final journal entry and the report, unblock pod scheduling and release the recovery lock.
 
-An interrupted run leaves its journal and lock in the store, so another machine can resume or abort the recovery.
+If a run is interrupted, its journal and lock remain in the store, so another machine can resume or abort the recovery.
 """
 
 from __future__ import annotations
@@ -65,8 +66,8 @@ _IRREVERSIBLE_STEP_WARNINGS = {
 class RecoveryOutcome:
     """The result of a finished or aborted recovery.
 
-    `warnings` are messages for the user, such as a failure to release the lock. `lag` is the number of journal entries
-    that have not been saved to the store.
+    `warnings` contains messages for the user, for example that the recovery lock could not be released. `lag` is the
+    number of journal entries that have not been saved to the store.
     """
 
     plan: Plan
@@ -103,10 +104,12 @@ def resume_recovery(
     take_over: bool = False,
     on_entry: OnEntry = lambda _: None,
 ) -> RecoveryOutcome:
-    """Resume a recovery. `take_over` takes the lock from another user or machine.
+    """Resume an interrupted recovery.
 
-    For a finished or aborted recovery, this only rewrites the report and releases the lock. Raises the errors of
-    `run_plan`, and UsageError during an abort.
+    If `take_over` is set, the recovery lock is acquired even if another user or machine holds it. If the recovery has
+    already finished or been aborted, this function only rewrites the report and releases the lock.
+
+    Raises the same errors as `run_plan`, and UsageError if the recovery is being aborted.
     """
     plan = require_plan(recovery_id, ports.journal)
     with _open_run(plan, ports, by=by, take_over=take_over, on_entry=on_entry) as run:
@@ -169,7 +172,7 @@ def abort_recovery(
 
 
 def find_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock | None:
-    """Return the recovery's lock if its process was killed before saving the plan, or None otherwise."""
+    """Return the lock left by a recovery that was killed before it saved its plan, or None if there is none."""
     archive = ports.shared_archive
     if archive is None or ports.journal.plan(recovery_id) is not None:
         return None
@@ -276,7 +279,10 @@ def _explain_store_errors() -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class _RecoveryRun:
-    """A recovery run that has locked its workspace and, if it uses the store, the cluster."""
+    """A recovery run that holds the lock on its local workspace.
+
+    If the run uses the store, it also holds the cluster's recovery lock.
+    """
 
     execution: RecoveryExecution
     lock: AcquiredRecoveryLock | None
@@ -284,8 +290,9 @@ class _RecoveryRun:
     def start(self, read_facts: ReadPlanFacts) -> None:
         """Check that the plan is still up to date, then write the first journal entry.
 
-        Raises PlanStale if the cluster has changed. If the check fails or is canceled, the lock is released and the
-        recovery is marked as aborted. OwnerActive only releases the lock.
+        Raises PlanStale if the cluster has changed. If the check fails or is canceled, the recovery lock is released
+        and the recovery is marked as aborted. However, if the error is OwnerActive, the lock is released without
+        aborting the recovery, so that the plan can be run later.
         """
         plan = self.execution.plan
         subject = f"recovery {self.execution.recovery_id}"
@@ -363,7 +370,7 @@ class _RecoveryRun:
         return self.finalize()
 
     def finalize(self) -> RecoveryOutcome:
-        """Write the report, delete temporary files and release the lock. This method is idempotent."""
+        """Write the report, delete temporary files and release the recovery lock. This method is idempotent."""
         execution = self.execution
         journal = self.execution.ports.journal
         report = compose_report(execution.plan, execution.recorder.entries)
@@ -381,15 +388,17 @@ class _RecoveryRun:
         lag = journal.lag
         if lag:
             warnings.append(
-                f"The last {format_count(lag, 'journal entry', 'journal entries')} could not be saved to the store. The "
+                f"The last {format_count(lag, 'journal entry', 'journal entries')} could not be saved to the store. "
+                "The "
                 "journal on this machine is complete."
             )
         return RecoveryOutcome(execution.plan, execution.recorder.progress.state, report, tuple(warnings), lag)
 
     def _must_keep_source(self) -> bool:
-        """Keep a survivor's database after an abort.
+        """Return whether the local copy of the source database must be kept.
 
-        It may be the last copy if the files were deleted while etcd was running.
+        The copy is kept if it came from a surviving member and the recovery was aborted. It may be the only remaining
+        copy if the member's files were deleted while etcd was running.
         """
         is_aborted = self.execution.recorder.progress.state is RecoveryState.ABORTED
         return is_aborted and self.execution.facts_of("fetch-survivor") is not None

@@ -78,14 +78,15 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _FILE_SECONDS = 15.0
 _MAX_NEW_BACKUPS = 20
-"""The maximum number of new external backups to try before a recovery falls back to an older one."""
+"""The maximum number of new external backups to check before a recovery falls back to an older backup."""
 IDENTITY_FLAG = "--identity FILE"
 
 
 class SessionDependencies(Protocol):
     """Builds the adapters that a recovery session needs.
 
-    The methods take the target or the session as an argument, because keys can be added to a session after it opens.
+    The methods receive the current target or session as an argument, because encryption keys can be added to a session
+    after it is opened.
     """
 
     def decoder(self, target: Target) -> Decoder: ...
@@ -310,9 +311,10 @@ class RecoverySession:
             return None  # a recovery reports the error when it tries to acquire the lock
 
     def _try_key(self, snapshot: Snapshot | None) -> tuple[EtcdDrError | None, str]:
-        """Try to decrypt a snapshot, and return the key error (if any) and a message for the user.
+        """Try to decrypt a snapshot, and return an error and a message for the user.
 
-        A missing key does not rule out a restore, because a plan can be created on one machine and run on another.
+        The error is None unless the decryption key is missing or unusable. A missing key does not rule out a restore,
+        because the plan can be run on another machine that has the key.
         """
         if snapshot is None or self.store is None or not snapshot.summary.is_encrypted:
             return None, ""
@@ -374,19 +376,24 @@ class RecoverySession:
         if from_store := [recipient for recipient in encryption.recipients if recipient not in user_recipients]:
             self.note(
                 "note: no recipient (public key) is configured, so new snapshots will be encrypted to the same "
-                f"public key as an earlier snapshot ({escape_unprintable(', '.join(from_store))}). If this key is not yours, "
+                f"public key as an earlier snapshot ({escape_unprintable(', '.join(from_store))}). If this key is not "
+                "yours, "
                 "specify your public key with --recipient KEY or your private key with --identity FILE."
             )
         if encryption.recipients != self.target.encryption.recipients:
             self._warn_about_old_key(encryption.recipients)
 
     def _warn_about_old_key(self, derived_recipients: Sequence[str]) -> None:
-        """Warn if the newest snapshot is encrypted only to other recipients, as it is after a key rotation."""
+        """Warn if the recovery would encrypt snapshots with different keys than the newest snapshot uses.
+
+        This can happen after a key rotation.
+        """
         newest = read_catalog(self.archive).newest
         current = recipients_of(newest.manifest.stages) if newest is not None else frozenset()
         if current and current.isdisjoint(derived_recipients):
             self.note(
-                f"warning: this recovery will encrypt new snapshots to {escape_unprintable(', '.join(derived_recipients))}, but "
+                "warning: this recovery will encrypt new snapshots to "
+                f"{escape_unprintable(', '.join(derived_recipients))}, but "
                 "the newest snapshot uses a different key. If you have rotated the key, specify your current public "
                 "key with --recipient KEY."
             )
@@ -409,10 +416,10 @@ class RecoverySession:
         return not self.without_store and any(step.kind == "take-snapshot" for step in plan.steps)
 
     def _find_lost_files(self, snapshot: Snapshot, *, put_back: Sequence[str] = ()) -> MissingCompanions:
-        """Find the companion files that are missing from the nodes, and check whether the snapshot can supply them.
+        """Find the companion files that are missing from the nodes, and check whether the snapshot contains them.
 
-        `put_back` lists existing files to overwrite. If it is not empty, a failure to read the snapshot's companion
-        files raises an error.
+        `put_back` lists existing files that the user wants to overwrite. If `put_back` is not empty and the snapshot's
+        companion files cannot be read, an error is raised.
         """
         if self.control_plane is None or self.store is None:
             return NO_MISSING_COMPANIONS
@@ -447,9 +454,9 @@ class RecoverySession:
     def ports(
         self, *, trust_unsigned: Sequence[str] = (), confirm_manual_step: Callable[[ManualStep], bool] | None = None
     ) -> RecoveryPorts:
-        """Return the recovery's dependencies.
+        """Return the dependencies that are needed to run a recovery.
 
-        `trust_unsigned` lists the full IDs of recoveries that need no trusted signature.
+        `trust_unsigned` lists the full IDs of recoveries whose stored records are accepted without a trusted signature.
         """
         dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
         return replace(dependencies, confirm_manual_step=confirm_manual_step)

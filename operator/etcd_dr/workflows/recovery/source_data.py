@@ -1,14 +1,15 @@
 """Fetch and verify the source database of a recovery, from the store or from a surviving member.
 
-- A database is accepted only if it has the expected digest and HashKV, and every page is readable. This includes copies
-  written during the download (`MemberRestoreRequest.early_copies`). A fetched file is reused only if its digest
-  matches.
-- For point-in-time recovery, the segments are looked up again, because they may have been merged, or contradicted by a
-  later snapshot.
-- If etcd authentication is enabled, the configured user's password is written to the fetched file. An interrupted write
-  changes the digest, so the file is fetched again. If logging in to the restored cluster would be impossible, the
-  recovery stops before it changes any node.
-- An unfinished downgrade to 3.4 is canceled in the file, because etcd 3.5 would not start (docs/runbooks/findings.md).
+- A database is accepted only if it has the expected digest and HashKV, and every page is readable. The same applies to
+  the additional copies that are written during the download (`MemberRestoreRequest.early_copies`). A previously fetched
+  file is reused only if its digest still matches.
+- For a point-in-time recovery, the change log segments are looked up again. Since the plan was created, they may have
+  been merged, or a later snapshot may have shown them to be incorrect.
+- If etcd authentication is enabled, the configured user's password is set in the fetched database. If that write is
+  interrupted, the digest no longer matches, so the database is fetched again. If logging in to the restored cluster
+  would be impossible, the recovery stops before it changes any node.
+- If the database records an unfinished downgrade to etcd 3.4, the downgrade is canceled, because it would prevent etcd
+  3.5 from starting (docs/runbooks/findings.md).
 """
 
 from __future__ import annotations
@@ -78,7 +79,10 @@ def fetch_from_store(step: FetchSnapshot, execution: RecoveryExecution) -> StepF
 
 
 def early_copy_paths(execution: RecoveryExecution) -> list[Path]:
-    """Return a database path for each member except the first, or no paths if the members can share one local file."""
+    """Return the paths of the extra database copies to write during the download.
+
+    There is one path for each member except the first. The list is empty if all members can share one local file.
+    """
     if not get_platform(execution.plan.platform).uses_local_files:
         return []
     count = sum(isinstance(step, BuildData) for step in execution.plan.steps)
@@ -119,7 +123,10 @@ def _fetch_snapshot(step: FetchSnapshot, execution: RecoveryExecution, files: Fi
 def _fetch_restore_point(
     step: FetchSnapshot, planned: LogRestorePoint, execution: RecoveryExecution, files: FileSink
 ) -> StepFacts:
-    """Build the database for a restore point, and verify it against the plan and any earlier run's hash."""
+    """Build the database for a restore point, and verify that it matches the plan.
+
+    If an earlier run of this recovery already built the database, the hashes from both runs must also match.
+    """
     manifest = read_source_manifest(step, execution)
     path = source_file(execution)
     previous_facts = execution.recorder.progress.facts.get(step.id, {})
@@ -241,10 +248,10 @@ def _stream_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Pa
 def _compare_with_live_hash(
     step: FetchSurvivor, execution: RecoveryExecution, path: Path, status: DatabaseStatus
 ) -> bool | None:
-    """Compare the copied database with the running member's HashKV.
+    """Compare the hash of the copied database with the HashKV of the running member.
 
-    Return True if the hashes match, or None if they cannot be compared. Raises SnapshotDamaged if they differ. A member
-    without quorum accepts no writes, so its data is stable.
+    Returns True if the hashes match, or None if they cannot be compared. Raises SnapshotDamaged if they differ. The
+    member's data cannot change after the copy, because a member without quorum accepts no writes.
     """
     deadline = execution.limits.snapshot.hash_deadline(status.total_size_bytes)
     try:
@@ -265,13 +272,13 @@ def _compare_with_live_hash(
 
 
 def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> Digest:
-    """Copy the surviving member's database file from its node, and return its digest.
+    """Copy the surviving member's database file from its node, and return the file's digest.
 
-    etcd is stopped first, unless the database is not visible on disk. In that case, the running process may hold the
-    last copy as a deleted file.
+    etcd is normally stopped first. If the database file is not visible on disk, etcd is left running, because the
+    process may still have the deleted file open, and that file may be the last copy.
 
-    If the recovery was resumed on another machine, the data may already have been moved aside. It is then moved back
-    for the duration of the copy.
+    If the recovery was resumed on another machine, an earlier step may already have moved the data directory aside. In
+    that case, the directory is moved back while the file is copied.
     """
     if execution.ports.talos is not None:
         with execution.talos(step.node) as talos:
@@ -338,7 +345,10 @@ def _patch_database(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExec
 
 
 def _patch_password(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
-    """Set the configured user's password in the database if it differs. A change removes the checksum trailer."""
+    """Update the configured user's password in the database file if it differs from the configured password.
+
+    If the file is modified, its trailing checksum is removed.
+    """
     login = execution.ports.tools.login
     users = read_users(path) if step.fits_login and login is not None else None
     if users is None or login is None:
@@ -387,7 +397,7 @@ def with_password_hint(error: EtcdDrError, execution: RecoveryExecution) -> Etcd
 
 
 def _append_trailer(execution: RecoveryExecution, path: Path) -> Digest:
-    """Append the SHA-256 trailer that etcdutl requires to a verified database, and return the new digest."""
+    """Append a SHA-256 checksum to a verified database, as etcdutl requires, and return the file's new digest."""
     execution.workspace.append(path, bytes.fromhex(_file_digest(execution, path).hex))
     return _file_digest(execution, path)
 

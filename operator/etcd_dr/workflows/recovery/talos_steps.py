@@ -1,11 +1,12 @@
 """Recovery steps that inspect, back up, wipe, reboot and bootstrap Talos nodes.
 
-- Inspection is read-only and needs the os:reader role. It fails only if the node's services cannot be listed. Other
-  failed queries are recorded in the report, with the reason.
-- A wipe specifies its partitions and is confirmed by a new boot ID, because a brief outage does not imply a reset. The
-  preflight step records the original boot IDs, so that a resumed recovery can recognize an interrupted wipe.
-- A backup of a running member's files may be inconsistent, and the journal records whether its database is intact. The
-  source data for a restore is verified separately.
+- Inspection is read-only and needs the os:reader role. It fails only if the node's services cannot be listed. If any
+  other query fails, the reason is recorded in the node's report.
+- A wipe request always lists the partitions to erase. The wipe is confirmed by a change of the node's boot ID, because
+  a brief outage does not prove that the node was reset. The preflight step records the original boot IDs, so that a
+  resumed recovery can recognize an interrupted wipe.
+- A backup of a running member's files may be inconsistent, so the journal records whether the copied database is
+  intact. The source data for a restore is verified separately.
 """
 
 from __future__ import annotations
@@ -121,10 +122,11 @@ class ReadOnlyTalosControlPlane:
 
 
 def read_talos_report(node: TalosNode, *, name: str, deadline: float, for_assessment: bool = True) -> TalosReport:
-    """Query a Talos node's state. Raises EtcdError if its services cannot be listed.
+    """Query a Talos node's state. Raises EtcdError if the node's services cannot be listed.
 
-    `deadline` applies to each request. Steps that poll set `for_assessment` to False to skip the clock and the member
-    list. The clock is only needed to date log lines, and the member list request times out if there is no quorum.
+    `deadline` applies to each request. If `for_assessment` is False, the node's clock and the member list are not
+    queried. Steps that poll a node use this option, because the clock is needed only to determine the age of log lines,
+    and the member list request times out if there is no quorum.
     """
     services: tuple[ServiceReport, ...] = TALOS_QUERIES["services"](node, deadline)
     etcd = next((service for service in services if service.id == "etcd"), None)
@@ -282,7 +284,11 @@ def copy_data(step: steps.TalosCopyData, execution: RecoveryExecution) -> StepFa
 def _copy_file(
     step: steps.TalosCopyData, execution: RecoveryExecution, node: TalosAdmin, name: str, *, min_bytes: int
 ) -> int:
-    """Retry a download shorter than `min_bytes`, because Talos does not report truncated reads. Return the size."""
+    """Download one file from the node's etcd data directory, and return its size.
+
+    If fewer than `min_bytes` bytes are received, the download is retried, because Talos does not report truncated
+    reads.
+    """
     path = execution.workspace.path("copies", step.node, *name.split("/"))
     size_bytes = 0
     for _ in range(_MAX_COPY_ATTEMPTS):
@@ -299,7 +305,10 @@ def _copy_file(
 
 
 def wipe(step: steps.TalosWipe, execution: RecoveryExecution) -> StepFacts:
-    """Reset the node and wait for it to reboot, unless it has no etcd data and etcd is not running."""
+    """Reset the node to erase its etcd data, and wait for it to reboot.
+
+    The reset is skipped if the node has no etcd data and etcd is not running.
+    """
     talos = inspect_talos_node(execution, step.node)
     boot = read_boot_id(execution, step.node)
     if talos.has_data is False and talos.etcd.state != "Running":
@@ -388,15 +397,17 @@ class _BootstrapState(Enum):
 
 
 def bootstrap(step: steps.TalosBootstrap, execution: RecoveryExecution) -> StepFacts:
-    """Bootstrap etcd from the prepared snapshot, and wait until the node serves as the planned member.
+    """Bootstrap etcd from the prepared snapshot, and wait until the new member serves requests.
 
-    The step can resume from any `_BootstrapState`. Data left by a failed restore is wiped first, because Talos copies
-    the database before it checks the hash, and rejects a bootstrap if the data directory is not empty.
+    The step can resume from any `_BootstrapState`. A failed restore can leave data on the node, because Talos copies
+    the database before it checks the hash. That data is wiped first, because Talos rejects a bootstrap if the data
+    directory is not empty.
 
-    The Bootstrap call immediately follows the upload, because Talos uses whichever file was uploaded last. The restore
-    is asynchronous and does not survive a reboot, so a node that reboots is bootstrapped again.
+    The Bootstrap API is called immediately after the snapshot is uploaded, because Talos uses whichever file was
+    uploaded last. The restore runs asynchronously, and a reboot cancels it. If the node reboots, it is therefore
+    bootstrapped again.
 
-    Raises NodeFault with the reason from Talos if the restore fails.
+    If the restore fails, NodeFault is raised with the reason that Talos reports.
     """
     uploads = 0
     wipes = 0
@@ -419,7 +430,8 @@ def bootstrap(step: steps.TalosBootstrap, execution: RecoveryExecution) -> StepF
                 continue
         execution.retry(partial(_check_restored, step, execution, boot=boot), seconds=step.deadline_seconds)
     raise NodeFault(
-        f"etcd is still not running after {_MAX_BOOTSTRAP_ATTEMPTS} bootstrap attempts, possibly because the node keeps rebooting",
+        f"etcd is still not running after {_MAX_BOOTSTRAP_ATTEMPTS} bootstrap attempts, possibly because the node "
+        "keeps rebooting",
         subject=step.node,
         next_step=hint(
             "Check the node and its kernel log:",
@@ -453,10 +465,10 @@ def _bootstrap_state(talos: TalosReport, execution: RecoveryExecution) -> _Boots
 
 
 def _check_other_nodes_empty(step: steps.TalosBootstrap, execution: RecoveryExecution) -> None:
-    """Raise NodeFault if any other node still has etcd data.
+    """Raise NodeFault if any node other than the bootstrap node still has etcd data.
 
-    Talos restores with an empty cluster token, so IDs depend only on the peer URL. A member left over from an earlier
-    attempt could therefore join the new cluster.
+    Talos restores snapshots with an empty cluster token, so the cluster and member IDs depend only on the peer URL. A
+    member left over from an earlier attempt could therefore join the new cluster.
     """
     for name in step.others:
         talos = inspect_talos_node(execution, name)

@@ -1,9 +1,9 @@
 """Recovery steps that reattach, validate or abandon the PersistentVolumes of a StatefulSet.
 
-- A volume is marked as abandoned before it is unbound from its PVC, so that a later plan does not mistake it for the
-  volume that has the data.
-- An abort rebinds each PVC to its previous volume. The reattached volume returns to the Released state, and is marked
-  as abandoned only if it turned out to be unusable.
+- A volume is marked as abandoned before it is unbound from its PVC, so that a later recovery does not mistake it for
+  the volume that holds the member's data.
+- If the recovery is aborted, each PVC is bound to its previous volume again. The volume that the recovery had attached
+  returns to the Released state. That volume is marked as abandoned only if it turned out to be unusable.
 """
 
 from __future__ import annotations
@@ -70,11 +70,14 @@ def unbind_volume(step: steps.BindVolume, execution: RecoveryExecution) -> StepF
 
 
 def _rejection_reason(step: steps.BindVolume, execution: RecoveryExecution) -> str:
-    """Return why the volume should not be recommended again after an abort, or "" if it is still usable.
+    """Return the reason why a reattached volume is unusable, or an empty string if it is still usable.
 
-    Only the leader can detect that a volume lacks entries that its member acknowledged. The member then exits with
-    "tocommit is out of range". While the other members are serving, any failed cluster check disqualifies the volume,
-    because replacing the member loses no data.
+    After an aborted recovery, an unusable volume should not be recommended again. A volume can pass validation but lack
+    Raft entries that its member had acknowledged. This is detected only when the leader contacts the member, which then
+    exits with "tocommit is out of range".
+
+    If the other members are serving requests, the volume is therefore rejected after any failed cluster check. This is
+    safe because the member can be replaced without data loss.
     """
     check = next(planned for planned in execution.plan.steps if isinstance(planned, steps.CheckVolumes))
     latest_entries = {
@@ -105,12 +108,18 @@ def _retry_until_done(action: Callable[[], str], execution: RecoveryExecution) -
 
 
 def _label(step: steps.CheckVolumes, node: str) -> str:
-    """Do not change this format, because an abort searches stored journals for it."""
+    """Return the label that identifies a node's volumes in error messages.
+
+    Do not change the format, because the code that aborts a recovery searches stored journals for this label.
+    """
     return f"{' and '.join(step.volumes[node])} of {node}"
 
 
 def check_volumes(step: steps.CheckVolumes, execution: RecoveryExecution) -> StepFacts:
-    """Return the cluster ID and highest revision on the volumes. Raises VerificationFailed if any is unusable."""
+    """Validate the data on the volumes, and return the cluster ID and the highest revision found.
+
+    Raises VerificationFailed if any volume is unusable.
+    """
 
     def inspect(name: str) -> DataState:
         state = execution.node(name).inspect(deadline=execution.limits.node_deadline)
@@ -149,7 +158,11 @@ def undo_abandon_volumes(step: steps.AbandonVolumes, execution: RecoveryExecutio
 
 
 def _set_abandoned_annotation(step: steps.AbandonVolumes, reason: str, execution: RecoveryExecution) -> StepFacts:
-    """Only log errors, so that a missing permission to patch volumes does not fail the recovery."""
+    """Set the annotation that marks the step's volumes as abandoned, using `reason` as its value.
+
+    Kubernetes errors are logged instead of raised, so that the recovery does not fail if it lacks permission to patch
+    volumes.
+    """
     try:
         with _open_volumes(execution) as volumes:
             for name in step.volumes:

@@ -1,10 +1,11 @@
 """Streams a snapshot from one member to the store and verifies it, without committing it.
 
-- One thread receives and hashes the data, writes it to a scratch file and verifies that file. A second thread follows
-  it to encode, upload and read back the data, so verification overlaps with the upload.
+- One thread receives and hashes the data, writes it to a scratch file and verifies that file. A second thread reads the
+  file as it grows, encodes and uploads the data, and reads the upload back. Verification and upload therefore run
+  concurrently.
 - If either thread fails, the stream is closed, the other thread is stopped, and the upload and the scratch file are
   removed.
-- A process runs only one expensive operation on a member at a time (`MemberGuard`).
+- `MemberGuard` ensures that a process runs only one expensive operation on a member at a time.
 """
 
 from __future__ import annotations
@@ -62,8 +63,9 @@ class AttemptDependencies(Protocol):
 class MemberGuard:
     """Prevents concurrent expensive operations on a member. All threads of a process share one instance.
 
-    If a snapshot stream stalls during a defragmentation, the member freezes completely, even for reads. The
-    defragmentation holds the locks while bbolt waits for the stream's read transaction (backend.go in etcd).
+    If a snapshot stream stalls during a defragmentation, the member stops serving all requests, including reads. This
+    happens because the defragmentation holds etcd's backend locks while it waits for the stream's bbolt read
+    transaction to end (backend.go in etcd).
     """
 
     def __init__(self) -> None:
@@ -116,11 +118,12 @@ NO_HOOKS = SnapshotHooks()
 class BlockRelay:
     """Passes blocks from the receiving thread to the uploading thread through the scratch file.
 
-    The file acts as an unbounded queue, so a slow store never delays the stream. This matters because an open stream
-    pins a read transaction, which makes the member's database grow. Each thread keeps one block in memory.
+    The file acts as an unbounded queue, so a slow store never delays the snapshot stream. This matters because the
+    stream keeps a read transaction open on the member, which makes the member's database grow. Each thread keeps one
+    block in memory.
 
-    The writer must call `finish` or `abandon`, or the reader blocks forever. If `paused` is set, the reader receives
-    nothing until `release` is called.
+    The reader blocks forever unless the writer calls `finish` or `abandon`. If `paused` is set, the reader receives no
+    data until `release` is called.
     """
 
     def __init__(self, scratch: ScratchFile, *, paused: bool = False) -> None:
@@ -148,7 +151,10 @@ class BlockRelay:
             self._changed.notify()
 
     def abandon(self) -> None:
-        """Make the reader raise Cancelled at its next block, even after `finish`. This method is idempotent."""
+        """Abort the transfer, so that the reader raises Cancelled when it requests the next block.
+
+        This method is idempotent, and takes effect even if `finish` has already been called.
+        """
         with self._changed:
             self._is_abandoned = True
             self._changed.notify()
@@ -292,7 +298,10 @@ class SnapshotAttempt:
         return checked
 
     def _pin_source(self, connection: EtcdMember) -> MemberStatus:
-        """Pin the connection to the chosen member and return its status. Through a proxy, accept any member."""
+        """Pin the connection to the chosen member and return the member's status.
+
+        If the connection goes through a proxy, any member is accepted.
+        """
         deadline = self.dependencies.limits.call_deadline
         if not self.candidate.observed.is_proxy:
             connection.pin(self.candidate.status.member_id)
@@ -308,9 +317,9 @@ class SnapshotAttempt:
     def _request_early_hash(self, pool: ThreadPoolExecutor, revision: int) -> None:
         """Request a member's hash during the transfer, at a revision that the snapshot is certain to contain.
 
-        The snapshot's content is fixed at this point. The queried member catches up first, so it has applied every
-        compaction in the snapshot. Its hash stays comparable even if the cluster compacts past the snapshot soon
-        afterward.
+        When this method is called, the snapshot's content can no longer change. The queried member first catches up
+        with the leader, so it has applied every compaction that the snapshot includes. The hash can therefore be
+        compared with the snapshot, even if the cluster compacts the snapshot's revision soon afterward.
         """
         witness = self._early_witness()
         limits = self.dependencies.limits
@@ -383,7 +392,7 @@ class SnapshotAttempt:
             )
 
     def _compare_changes(self, file: PlainFile, status: DatabaseStatus) -> ComparedChanges | None:
-        """Compare the change log with the file. The snapshot remains valid regardless of the result."""
+        """Compare the change log with the snapshot file. The snapshot remains valid regardless of the result."""
         if self.hooks.changes is None:
             return None
         with self.dependencies.context.phase("comparing", phases=self._phases):

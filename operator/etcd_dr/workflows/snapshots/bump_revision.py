@@ -1,12 +1,14 @@
-"""Writes a snapshot whose revision is already bumped, because k3s, RKE2, k0s and Talos do not bump it on restore.
+"""Writes a snapshot file whose revision has already been increased (bumped).
 
-Without a bump, the restored cluster reuses revisions. A controller then misses every change until the cluster passes
-the last revision that the controller has seen.
+k3s, RKE2, k0s and Talos do not bump the revision when they restore a snapshot, so the restored cluster reuses revision
+numbers. A controller then misses every change until the cluster's revision exceeds the last revision that the
+controller has seen.
 
-1. Check for an etcd tool that can bump the revision, and for enough disk space.
-2. Download the database and restore it as a single-member cluster, with the bump that a recovery would use.
+1. Check that an installed etcd tool can bump the revision, and that there is enough disk space.
+2. Download the database and restore it as a single-member cluster. Bump the revision by the same amount as in a
+   recovery.
 3. Check that the revision is bumped, that older revisions are compacted, and that HashKV has the value predicted from
-   the source. This shows that the keys are unchanged.
+   the source. A matching hash shows that no etcd keys have changed.
 4. Write the database followed by its SHA-256 checksum, which is etcd's snapshot format.
 """
 
@@ -41,7 +43,7 @@ from etcd_dr.workflows.transfer import fetch_snapshot
 
 _BLOCK_BYTES = 1 << 20
 _PLACEHOLDER_PEER_URLS = ("http://localhost:2380",)
-"""Required by the restore tool, although the restored member is never started."""
+"""Placeholder peer URLs. The restore tool requires them, although the restored member is never started."""
 
 
 class SingleMemberRestoreDependencies(Protocol):
@@ -68,9 +70,10 @@ class RevisionBumpDependencies(SingleMemberRestoreDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class BumpedSnapshotFile:
-    """An unencrypted snapshot file whose last revision was increased by `bump` to `revision`.
+    """An unencrypted snapshot file with a bumped revision.
 
-    `built` describes the source database if it was built from the change log.
+    `bump` is the amount that was added, and `revision` is the resulting revision. If the source database was built from
+    the change log, `built` describes that database.
     """
 
     path: Path
@@ -155,8 +158,8 @@ def restore_single_member(
 ) -> None:
     """Restore an unencrypted snapshot as the only member of a new cluster.
 
-    If the snapshot records an unfinished downgrade to 3.4, the downgrade is canceled by modifying `plain`. Otherwise,
-    etcd 3.5 would not start on the data. Errors from `Restorer.restore` propagate.
+    If the snapshot records an unfinished downgrade to etcd 3.4, the file `plain` is modified to cancel the downgrade,
+    because the downgrade would prevent etcd 3.5 from starting. Errors from `Restorer.restore` propagate.
     """
     downgrade_patch = boltdb.end_of_downgrade(plain)
     if downgrade_patch is not None:

@@ -1,15 +1,17 @@
 """Reads a cluster's catalog: its snapshots with their verification results, pins and signature status.
 
-An unreadable record does not hide other snapshots. To keep `snapshot list` fast, this module must not import numpy or
-the code that takes snapshots.
+If a record is unreadable, the other snapshots are still listed. To keep `snapshot list` fast, this module must not
+import numpy or the code that takes snapshots.
 
-If trusted signers are configured, all manifests are checked together, because signed manifests reference earlier ones.
-Anyone with write access could forge an unsigned record, so untrusted snapshots are listed separately, and an untrusted
-result cannot verify a trusted snapshot. A failed result always counts.
+If trusted signers are configured, all manifests are checked together, because signed manifests reference earlier
+manifests. Anyone with write access could forge an unsigned record. Untrusted snapshots are therefore listed separately,
+and an untrusted verification result cannot mark a trusted snapshot as verified. A result that reports a failure is
+always accepted.
 
-A snapshot has vanished if its manifest is missing or was replaced without a signed removal record. The expected
-snapshots are known from signed manifests, `newest.json` and earlier listings. Snapshots signed by a key that is no
-longer trusted are ignored. Each absence is confirmed, because the snapshot may have been committed during the listing.
+A snapshot is reported as vanished if its manifest is missing or was replaced, and there is no signed removal record.
+Signed manifests, `newest.json` and earlier listings determine which snapshots should exist. This check ignores
+snapshots whose signing key is no longer trusted. Each missing manifest is requested again, because the snapshot may
+have been committed during the listing.
 """
 
 from __future__ import annotations
@@ -63,18 +65,18 @@ def read_catalog(
     extends_index: bool = False,
     choose: Callable[[list[SnapshotFolder]], list[SnapshotFolder]] | None = None,
 ) -> Catalog:
-    """Read the catalog of the archive's cluster.
+    """Read the snapshot catalog of the cluster that the archive belongs to.
 
     - `newest` limits the number of snapshots to read, and skips the search for vanished snapshots.
     - `choose` receives all committed folders in chronological order and returns the folders to read.
     - `with_verifications=False` omits verification results, so no snapshot counts as verified.
     - `with_expired` includes external backups that the backup tool has deleted.
-    - `with_recoveries` includes the last recovery from a snapshot.
+    - `with_recoveries` includes the most recent recovery that restored a snapshot.
     - `with_hidden=False` skips the search for snapshots that are hidden by delete markers.
-    - `extends_index` adds the records to the index, which needs a tenth of the memory and can be stored. Use it in
-      long-running processes.
+    - `extends_index` adds the records to the catalog index. The index uses a tenth as much memory as the records, and
+      can be saved to the store. Use this option in long-running processes.
 
-    Raises StoreError if the store cannot be listed, or returns none of the listed records.
+    Raises StoreError if the store cannot be listed, or if none of the listed records can be fetched.
     """
     now = archive.context.clock.now()
     folders, unreadable = list_folders(archive)
@@ -150,7 +152,11 @@ def _manifest_digests(
 
 
 def _newest_folders(folders: list[SnapshotFolder], count: int, now: datetime) -> list[SnapshotFolder]:
-    """Include folders with a tied or future timestamp, because only their manifests determine their order."""
+    """Return the folders that may contain the newest `count` snapshots.
+
+    The result can have more than `count` folders. Folders with equal timestamps or with timestamps in the future are
+    also included, because their order can be determined only from their manifests.
+    """
     past_folders = [folder for folder in folders if not is_in_future(folder.snapshot_id.taken_at, now=now)]
     if not 0 < count < len(past_folders):
         return folders if count else []
@@ -206,7 +212,7 @@ class _SnapshotReferences:
     keys: dict[str, str] = field(default_factory=dict)
     """The signing key of each referenced manifest, by digest."""
     by_id: dict[str, tuple[str, str, str]] = field(default_factory=dict)
-    """The manifest digest, the signing key and the source of the reference, by snapshot ID."""
+    """Maps each snapshot ID to the manifest digest, the signing key and the source of the reference."""
 
     def add(self, earlier: Iterable[EarlierSnapshot], *, referenced_by: str) -> None:
         for reference in earlier:
@@ -244,7 +250,10 @@ def _find_vanished(
 
 
 def _manifest_may_exist(archive: Archive, snapshot_id: str) -> bool:
-    """Check for a manifest that was committed during the listing. Return True if it exists or the request fails."""
+    """Return True if the snapshot's manifest exists, or if the store cannot be queried.
+
+    This check detects a snapshot that was committed while the store was being listed.
+    """
     try:
         return archive.size_of(archive.layout.manifest(SnapshotId.parse(snapshot_id))) is not None
     except StoreError:

@@ -2,11 +2,14 @@
 
 - The first writer claims the prefix by creating the marker `cluster.json`, before it writes anything else. Other
   clusters are rejected, because clusters that share a prefix would prune each other's snapshots.
-- A cluster ID is weak evidence. A manual restore produces a new or non-unique ID, and on Talos the ID changes with each
-  CA rotation. The snapshot's content is therefore compared with the stored snapshots (`domain/cluster_fingerprint.py`)
-  before the commit. If the ID is unknown, the comparison happens before the upload.
-- A new ID of the same cluster is added to the marker. Old IDs stay, so that older snapshots still belong to the
-  cluster. If the comparison is inconclusive, a known ID is accepted and an unknown ID requires the user's confirmation.
+- The cluster ID does not reliably identify a cluster. A manual restore produces a new or non-unique ID, and on Talos
+  the ID changes with each CA rotation. The content of a new snapshot is therefore compared with the stored snapshots
+  before it is committed (see `domain/cluster_fingerprint.py`). If the marker does not list the ID, the comparison
+  happens before the upload.
+- If the same cluster has a new ID, that ID is added to the marker. The old IDs are kept, so that older snapshots still
+  belong to the cluster.
+- If the comparison is inconclusive, an ID that the marker lists is accepted. Any other ID requires the user's
+  confirmation.
 """
 
 from __future__ import annotations
@@ -34,10 +37,11 @@ from etcd_dr.workflows.snapshots.verify import VerifyDependencies, verify_snapsh
 def claim_prefix(
     archive: Archive, *, etcd_cluster_id: int, claimed_by: str, accept_new_cluster_id: bool = False
 ) -> tuple[ClusterMarker, str]:
-    """Claim the store prefix for a cluster, and return the marker and the change made to it.
+    """Claim the store prefix for a cluster, and return the cluster marker and how the marker was changed.
 
-    The change is `created`, `extended`, `signed` or an empty string. An existing unsigned marker is signed unchanged.
-    Raises ForeignCluster if the prefix belongs to other cluster IDs and the new ID is not accepted.
+    The second value is `created`, `extended`, `signed`, or an empty string if nothing changed. If the existing marker
+    is unsigned, it is signed without changing its content. Raises ForeignCluster if the prefix belongs to other cluster
+    IDs and `accept_new_cluster_id` is not set.
     """
     cluster_id = format_etcd_id(etcd_cluster_id)
     key = archive.layout.marker
@@ -79,10 +83,10 @@ def claim_prefix(
 
 
 def allowed_cluster_ids(archive: Archive, live: LiveCluster, *, requested_id: int | None) -> frozenset[int]:
-    """Return the cluster IDs that a snapshot source may have, or an empty set if any ID is allowed.
+    """Return the IDs of the clusters from which a snapshot may be taken, or an empty set to allow any ID.
 
-    If the endpoints point to several clusters, `requested_id` or else the store's marker selects one. Raises
-    ForeignCluster if neither does.
+    If the endpoints point to several clusters, `requested_id` selects the cluster. If `requested_id` is None, the
+    cluster marker in the store is used. Raises ForeignCluster if no cluster can be selected.
     """
     if len(live.cluster_ids) < 2:
         return frozenset()
@@ -111,7 +115,11 @@ def allowed_cluster_ids(archive: Archive, live: LiveCluster, *, requested_id: in
 def claim_by_id(
     cluster_id: int, *, claimed_by: str, accept_new_cluster_id: bool, dependencies: VerifyDependencies
 ) -> PrefixClaim:
-    """Claim the prefix if the cluster ID is known or accepted, or else defer to `PrefixClaim.confirm`."""
+    """Try to claim the store prefix based on the cluster ID, and return a provisional claim.
+
+    If the prefix belongs to other IDs and `accept_new_cluster_id` is not set, `PrefixClaim.confirm` later decides
+    ownership from the content of the database.
+    """
     claim = PrefixClaim(dependencies, cluster_id, claimed_by, accept_new_cluster_id)
     try:
         marker = _claim_and_log(dependencies.archive, cluster_id, claimed_by=claimed_by, accept=accept_new_cluster_id)
@@ -144,9 +152,9 @@ def _claim_and_log(
 
 @dataclass(frozen=True, slots=True)
 class PrefixClaim:
-    """A cluster's provisional ownership of a store prefix, based only on its ID.
+    """A cluster's provisional ownership of a store prefix, based only on the cluster ID.
 
-    `rejection` is set if the store does not know the ID.
+    `rejection` is set if the cluster marker in the store does not list that ID.
     """
 
     dependencies: VerifyDependencies
@@ -157,9 +165,9 @@ class PrefixClaim:
     warnings: tuple[str, ...] = ()
 
     def confirm(self, plain: Path, content: ClusterFingerprint | None) -> tuple[str, ...]:
-        """Confirm ownership by comparing an intact database with the stored snapshots.
+        """Confirm that the cluster owns the store prefix by comparing its database with the stored snapshots.
 
-        Return any warnings, or raise ForeignCluster.
+        The database must be intact. Returns any warnings. Raises ForeignCluster if ownership cannot be confirmed.
         """
         if self.accept_new_cluster_id:
             return ()
@@ -203,9 +211,10 @@ class PrefixClaim:
         return (f"{message}. It is treated as the same cluster",)
 
     def _compare(self, content: ClusterFingerprint, records_at: RecordLookup) -> tuple[ClusterMatch, str]:
-        """Compare the content with the stored snapshots, and return the result and the ID of the deciding snapshot.
+        """Compare a database's fingerprint with the stored snapshots, and return the result and a snapshot ID.
 
-        If the result is unknown, the ID is empty or identifies an encrypted snapshot that could decide it.
+        The ID identifies the snapshot on which the result is based. If the comparison is inconclusive, the ID is either
+        empty or identifies an encrypted snapshot that would have to be decrypted to get a result.
         """
         mismatch_id = encrypted_id = ""
         for snapshot in self._stored_snapshots():
@@ -223,10 +232,11 @@ class PrefixClaim:
         return (ClusterMatch.DIFFERENT, mismatch_id) if mismatch_id else (ClusterMatch.UNKNOWN, encrypted_id)
 
     def _stored_snapshots(self) -> Iterator[Snapshot]:
-        """Yield the stored snapshots, newest first. The full catalog is read only if the newest is not sufficient.
+        """Yield the stored snapshots, newest first.
 
-        Snapshots from before 2026-12-23 have no content summary. If no snapshot has one, the newest is opened to
-        compute it, if possible.
+        The full catalog is read only if the caller iterates past the newest snapshot. Snapshots taken before 2026-12-23
+        have no content fingerprint. If no snapshot has a fingerprint, this method tries to compute one by downloading
+        the newest snapshot.
         """
         dependencies = self.dependencies
         archive = self.dependencies.archive
@@ -257,7 +267,10 @@ class PrefixClaim:
 def _foreign_cluster_error(
     message: str, archive: Archive, context: Mapping[str, str], signature_warning: str = ""
 ) -> ForeignCluster:
-    """Give a hint for each possible cause, because only the user knows which applies."""
+    """Build the error that reports that the store prefix belongs to a different cluster.
+
+    The error suggests a next step for each possible cause, because only the user knows the actual cause.
+    """
     return ForeignCluster(
         message,
         subject=archive.store.url(archive.layout.root),

@@ -1,14 +1,16 @@
 """Commits a snapshot by writing its metadata. The manifest is written last, and makes the snapshot visible.
 
-- Recipients, their programs and store access are checked before the database is read, because reading takes minutes and
-  puts load on the member.
+- The encryption recipients, the programs that they require and access to the store are checked before the database is
+  read, because reading takes minutes and puts load on the member.
 - Verification results are written before the manifest, so a snapshot never appears without them.
-- The manifest is written only if it does not exist. Its `commit` field records whether the store could guarantee that.
-- If the response to a write is lost, the write counts as successful if the store has identical bytes.
-- Nothing is removed after an attempt to write the manifest, because the write may have succeeded. A manifest without
-  data is worse than orphaned data, which is cleaned up later.
-- The exception is a full store, which orphaned data would keep full for a day. The data is then removed, unless
-  `confirm` has approved the snapshot. In that case, the manifest is written when space is available.
+- The manifest is written only if it does not exist yet. Its `commit` field records whether the store could enforce this
+  condition.
+- If the response to a write is lost, the write is considered successful if the stored object has the expected content.
+- If writing the manifest fails, the snapshot's data is normally kept, because the write may have succeeded despite the
+  error. A manifest without data is worse than orphaned data, which is cleaned up later.
+- If the write fails because the store is full, the data is removed, because it would keep the store full for a day.
+  However, if the `confirm` callback has already approved the snapshot, the data is kept, and the manifest is written
+  when space is available.
 """
 
 from __future__ import annotations
@@ -54,9 +56,9 @@ class StoreCheckDependencies(Protocol):
 def check_can_store(dependencies: StoreCheckDependencies) -> None:
     """Check that a snapshot could be encoded and stored, without taking one.
 
-    Credentials that cannot write the store's probe object may still be able to write snapshots, so the fallback writes
-    and deletes an empty snapshot object. That object remains if deletion is denied, so do not call this function for
-    scheduled snapshots.
+    Credentials that cannot write the store's probe object may still be allowed to write snapshots. If the probe fails,
+    this function therefore writes and deletes an empty snapshot object. Do not call it for scheduled snapshots, because
+    each call leaves an empty object behind if the credentials do not allow deletion.
 
     Raises FileUnreadable, RecipientInvalid, ToolMissing, ToolFailed or StoreError.
     """
@@ -76,9 +78,9 @@ def commit_snapshot(
 ) -> Snapshot:
     """Write the verification results and the manifest of an uploaded snapshot, and return the snapshot.
 
-    `confirm` is called just before the manifest is written, so only one write follows its approval. The snapshot's
-    folder is removed if a verification result cannot be written, or if `confirm` raises Busy, Cancelled or StoreFull.
-    Raises ObjectExists if a different manifest already exists.
+    The `confirm` callback is called when only the manifest remains to be written. The snapshot's folder is removed if a
+    verification result cannot be written, or if `confirm` raises Busy, Cancelled or StoreFull. Raises ObjectExists if a
+    different manifest already exists.
     """
     written = {}
     try:
@@ -125,7 +127,10 @@ def _write_verification(archive: Archive, snapshot_id: SnapshotId, verification:
 def record_verifications(
     archive: Archive, snapshot_id: SnapshotId, verifications: Sequence[Verification]
 ) -> StoreError | None:
-    """Store the conclusive results. A store error is returned, so that the caller can still report them."""
+    """Write the conclusive verification results to the store.
+
+    A store error is returned instead of raised, so that the caller can still report the results.
+    """
     try:
         for verification in verifications:
             if verification.result is not VerificationResult.INCONCLUSIVE:
@@ -147,8 +152,8 @@ def database_facts(
 ) -> DatabaseFacts:
     """Build a manifest's `database` section. `size_bytes` is the unencrypted size, including the checksum.
 
-    The revision is the one that etcd reports after loading the file, which can exceed the last record's after a
-    compaction.
+    The section records the revision that etcd reports after loading the file. After a compaction, this revision can be
+    higher than the revision of the last record in the file.
     """
     hash_kv = None
     if status.hash_kv is not None:
@@ -180,10 +185,10 @@ def database_facts(
 def stored_usage(
     status: DatabaseStatus, *, stages: Iterable[StageFacts] | None, names_in_clear: bool
 ) -> StoredUsage | None:
-    """Return the space usage to record in a manifest.
+    """Return the database's space usage statistics to record in a manifest.
 
-    Names are included only if the snapshot is unencrypted or `names_in_clear` is set. `stages` describes the snapshot's
-    encoding, and is None for an external backup.
+    User-chosen names, such as namespaces, are included only if the snapshot is unencrypted or `names_in_clear` is set.
+    `stages` describes the snapshot's encoding, and is None for an external backup.
     """
     if status.usage is None:
         return None

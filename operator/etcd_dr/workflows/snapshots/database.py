@@ -1,20 +1,21 @@
 """Verifies that a decoded snapshot file is intact and consistent with the cluster's members.
 
 - `intact` means that every reachable page, every record and the trailing checksum are valid.
-- `consistent` means that the HashKV of the file equals that of live members at the same revision and compact revision.
+- `consistent` means that the file and the live members have the same HashKV at the same revision and compact revision.
 
-An unavailable member can make the result inconclusive, but never failed. HashKV blocks a member's reads and writes, so
-members are queried one at a time and are never polled.
+If a member is unavailable, the result may be inconclusive, but the verification does not fail. HashKV blocks a member's
+reads and writes, so members are queried one at a time and are never polled.
 
 The hash depends on the member's compact revision, which changes frequently (etcd's mvcc/hash.go). The file can be
-hashed for any compact revision between its own and the requested revision. The member is therefore queried first, and
-the file is hashed at the revisions in the response. These cases are not mismatches:
+hashed for any compact revision between the file's own compact revision and the requested revision. The member is
+therefore queried first, and the file is then hashed at the revisions that the member reports. The following cases are
+not treated as mismatches:
 
-1. The member has compacted past the file's revision, so no comparison is possible. To avoid this, one member is queried
-   as soon as the snapshot stream starts, at a revision that the file must contain.
-2. The member returns a cached compaction hash (etcd 3.5.5 and later) whose compact revision is older than the file's. A
-   request for the current revision bypasses that cache.
-3. The member is lagging. A linearizable read waits for it to catch up, and the request is then repeated.
+1. The member has already compacted the file's revision, so no comparison is possible. To avoid this, one member is
+   queried as soon as the snapshot stream starts, at a revision that the file must contain.
+2. The member returns a hash that it cached during a compaction (etcd 3.5.5 and later), and that hash uses an older
+   compact revision than the file. Requesting the current revision bypasses the cache.
+3. The member is lagging. A linearizable read waits for the member to catch up, and the hash is then requested again.
 """
 
 from __future__ import annotations
@@ -119,7 +120,10 @@ def request_hash(
     call_deadline: float,
     catch_up_first: bool = False,
 ) -> LiveHash:
-    """Request a member's hash at `revision` (0 for the current revision). `catch_up_first` requires quorum."""
+    """Request a member's hash at `revision`, or at the current revision if `revision` is 0.
+
+    If `catch_up_first` is set, first wait for the member to catch up with the leader, which requires quorum.
+    """
     connection.pin(observed.id)
     try:
         if catch_up_first:
@@ -147,9 +151,11 @@ def verify_consistent(
     context: Context,
     early: Callable[[], LiveHash] | None = None,
 ) -> Verification:
-    """Compare an intact file's hash with the members of `cluster_id`, reporting their errors in the result.
+    """Compare the hash of an intact snapshot file with the hashes of the cluster's live members.
 
-    `source_id` is 0 if the source member is unknown. `early` waits for the hash that was requested during streaming.
+    Errors from the members are reported in the result. `source_id` identifies the member that sent the snapshot, and is
+    0 if that member is unknown. `early` is a function that returns the hash that was requested while the snapshot was
+    streaming.
     """
     at = context.clock.now()
     witnesses = choose_witnesses(
@@ -235,7 +241,7 @@ class _LiveHashComparison:
                 return
 
     def compare(self, live: LiveHash) -> bool:
-        """Record a member's response, and return whether it could be compared with the file."""
+        """Record a member's hash response, and return whether the hash could be compared with the snapshot file."""
         response = live.hash_kv
         if response is None:
             self.problems.append(live.problem)
@@ -290,7 +296,8 @@ class _LiveHashComparison:
         mismatches = [witness for witness in self.results if witness.live_hash != witness.file_hash]
         if mismatches:
             description = ", ".join(
-                f"{witness.member} has hash {witness.live_hash} instead of {witness.file_hash} at {format_revisions(witness)}"
+                f"{witness.member} has hash {witness.live_hash} instead of {witness.file_hash} at "
+                f"{format_revisions(witness)}"
                 for witness in mismatches
             )
             return VerificationResult.FAILED, f"the snapshot differs from the data of live members: {description}"

@@ -52,7 +52,10 @@ class BestCopy:
 
 @contextmanager
 def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDependencies) -> Iterator[BestCopy]:
-    """Yield the most up-to-date intact copy, and remove it on exit. Raises NoUsableMember if no copy is intact."""
+    """Copy the database from each node, and yield the most up-to-date copy that is intact.
+
+    The copy is deleted when the context exits. Raises NoUsableMember if no copy is intact.
+    """
     copies: list[DatabaseCopy] = []
     denials: list[AccessDenied] = []
     best: tuple[DatabaseCopy, Path] | None = None
@@ -98,7 +101,11 @@ def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDepend
 def _copy_with_retries(
     address: str, stack: ExitStack, dependencies: DisasterCopyDependencies
 ) -> tuple[DatabaseCopy, Path]:
-    """Return the first intact copy, or the last attempt if all are damaged. `stack` owns the copy's file."""
+    """Copy a node's database, and retry if the copy is damaged.
+
+    Returns the first intact copy, or the last copy if all are damaged. The copied file is deleted when `stack` is
+    closed.
+    """
     for _ in range(_MAX_ATTEMPTS - 1):
         copy, path = _copy_database(address, stack, dependencies)
         if copy.status is not None:
@@ -135,7 +142,10 @@ def _copy_database(address: str, stack: ExitStack, dependencies: DisasterCopyDep
 
 
 def _database_size(node: TalosNode, *, deadline: float) -> int:
-    """Return the size of the node's database, or 0 on failure. Reading the file then gives a more useful error."""
+    """Return the size of the node's database, or 0 if the size cannot be determined.
+
+    Errors are ignored here, because the subsequent attempt to read the file produces a more useful error.
+    """
     directory, _, name = DATABASE_FILE.rpartition("/")
     try:
         rows = node.list_directory(directory, deadline=deadline) or ()

@@ -1,18 +1,18 @@
-"""Runs a restore drill: restores a snapshot, starts a real etcd on it, and compares its data with the snapshot.
+"""Runs a restore drill, which restores a snapshot, starts etcd and checks the data that etcd serves.
 
 1. Fetch the snapshot.
 2. Verify the file.
-3. Restore it as a single member with a unique cluster token.
+3. Restore the snapshot as a single member with a unique cluster token.
 4. Start etcd on the loopback interface.
-5. Compare the data (`MemberComparison`).
+5. Compare the member's data with the snapshot (`MemberComparison`).
 6. If a restore point is requested, apply the change log and repeat steps 3 to 5.
 7. Record the `restorable` verification.
 
-The snapshot is always tested alone first, because retention and older releases rely on that result. A failure in step 6
-is recorded in `drill.moment`, and does not mark the snapshot as damaged.
+The snapshot is always tested without the change log first, because the retention policy and older etcd-dr releases rely
+on that result. If step 6 fails, the failure is recorded in `drill.moment`, and the snapshot is not marked as damaged.
 
-The drill's files are always removed. Problems unrelated to the snapshot, such as a missing key or a full disk, raise an
-error and are not recorded.
+The drill's files are always removed. If a problem is unrelated to the snapshot, such as a missing key or a full disk,
+an error is raised and no result is recorded.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ from etcd_dr.workflows.transfer import fetch_snapshot
 _MEMBER = "drill"
 _CALL_SECONDS = 60.0
 _MAX_CATCH_UP_BYTES = 32 << 20
-"""The maximum stored size of the change log segments that a drill reads to reach the next snapshot."""
+"""The maximum number of stored change log bytes that a drill reads to replay up to the next snapshot."""
 
 
 class DrillDependencies(ApplyChangesDependencies, KeyFileDependencies, SingleMemberRestoreDependencies, Protocol):
@@ -93,9 +93,9 @@ class DrillDependencies(ApplyChangesDependencies, KeyFileDependencies, SingleMem
 class DrillOutcome:
     """The result of a restore drill.
 
-    `snapshot` includes the new verification, and `store_error` is set if the verification could not be stored.
-    `key_files` reports how many values the API server's encryption keys decrypt, which does not affect the
-    verification.
+    `snapshot` includes the new verification result, and `store_error` is set if that result could not be stored.
+    `key_files` reports how many values could be decrypted with the API server's encryption keys. It does not affect
+    whether the drill passes.
     """
 
     snapshot: Snapshot
@@ -135,8 +135,8 @@ def drill_restore(
 ) -> DrillOutcome:
     """Run a restore drill on a snapshot.
 
-    `objective` is the RTO. `scratch` is an unencrypted local copy to use instead of a download. `server` selects a
-    different etcd version to test, in which case the result is never stored.
+    `objective` is the recovery time objective (RTO). `scratch` is an unencrypted local copy to use instead of
+    downloading the snapshot. If `server` is set, the drill uses that etcd version, and the result is never stored.
     """
     release = server or server_version(snapshot.manifest)
     drill = _Drill(snapshot, dependencies, settings, release, objective, scratch, restore_point)
@@ -144,7 +144,7 @@ def drill_restore(
 
 
 class _DrillCheckFailed(Exception):
-    """Raised with the failed check if the snapshot cannot be restored."""
+    """Raised if the snapshot cannot be restored. The exception contains the check that failed."""
 
     def __init__(self, name: str, detail: str) -> None:
         super().__init__(detail)
@@ -336,7 +336,10 @@ class _Drill:
         )
 
     def _check_restore_point(self, plain: Path) -> list[DrillCheck]:
-        """Restore and check the database of a restore point, without affecting the snapshot's own result."""
+        """Restore and check the database that was built for a restore point.
+
+        These checks do not affect the drill result of the base snapshot.
+        """
         trial = replace(self, phases=[], checks=[])
         data_dir = plain.with_name("moment.etcd")
         status = boltdb.examine(
@@ -407,9 +410,10 @@ class _Drill:
 def _compare_with_next(
     request: DrillRestorePoint, built: RestorePointFile, plain: Path, dependencies: ApplyChangesDependencies
 ) -> DrillCheck | None:
-    """Apply the remaining changes up to the next snapshot, and compare the hashes.
+    """Replay the change log up to the next snapshot, and compare the resulting hash with that snapshot's hash.
 
-    Returns None if the next snapshot does not exist, is too far ahead or has no comparable hash.
+    Returns None if there is no next snapshot, if too many changes would have to be replayed, or if the hashes cannot be
+    compared.
     """
     following = request.next_snapshot
     next_point = request.replay_to_next

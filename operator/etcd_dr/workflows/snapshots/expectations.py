@@ -1,10 +1,11 @@
 """Determines the environment that a snapshot needs after a restore, such as the etcd credentials.
 
-The inspection runs when a snapshot is taken, verified or drilled. It does not affect the snapshot's validity, so
-failures are only logged.
+The database is inspected whenever a snapshot is taken, verified or tested in a drill. The inspection does not affect
+the snapshot's validity, so failures are only logged.
 
-The configured login is tested against the snapshot's users. If the password has changed, a recovery updates it in the
-downloaded copy before the restore. HashKV covers only the keys, so the update does not change the expected hash.
+The configured credentials are tested against the etcd users in the snapshot. If the password has changed, a recovery
+updates it in the downloaded copy before the restore. This update does not change the expected hash, because HashKV
+covers only the key-value data.
 """
 
 from __future__ import annotations
@@ -34,9 +35,10 @@ _EVENTS = b"/events/"
 def find_expectations(
     plain: Path, *, cluster: str, login: EtcdLogin | None, context: Context, known: Expectations | None = None
 ) -> Expectations:
-    """Merge an intact database's expectations with `known`. Only Cancelled propagates.
+    """Inspect an intact database to determine the environment that it needs after a restore.
 
-    If `login` is None, no credentials are tested.
+    The result is merged with `known`, if given. If `login` is None, no credentials are tested. All errors except
+    Cancelled are logged instead of raised.
     """
     uids: set[str] = set()
     inventory, events = _try_or_log(lambda: _scan_objects(plain, uids, context), context) or (None, None)
@@ -100,7 +102,10 @@ def read_users(plain: Path) -> tuple[StoredUser, ...] | None:
 
 
 def _try_login(plain: Path, login: EtcdLogin | None) -> KnownUsers | None:
-    """Return None if authentication is disabled. The login is not tested if its password cannot be read."""
+    """Test the configured login against the etcd users in the database, and return a summary of the users.
+
+    Returns None if authentication is disabled. The login is not tested if its password cannot be read.
+    """
     users = read_users(plain)
     if users is None:
         return None

@@ -1,10 +1,11 @@
 """Lists snapshot folders and reads the records in them.
 
-- Only the newest verification result of each level is read, unless it is inconclusive or an untrusted pass.
-- The store's contents are untrusted, and one bad folder never hides the others. An invalid pin still protects its
-  snapshot.
-- Only the existence and size of the data object are checked.
-- An object that is deleted between the listing and the read is skipped.
+- For each verification level, the newest result is read. Older results are read only if the newest result is
+  inconclusive, or if it reports success but is not trusted.
+- The store's contents are treated as untrusted input. If one folder is invalid, the other folders are still read.
+- A pin protects its snapshot from pruning even if the pin record is invalid.
+- The snapshot data is not downloaded. Only its existence and size are checked.
+- If an object is deleted after it was listed but before it is read, it is skipped.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ class SnapshotFolder:
 
     @property
     def digest(self) -> str:
-        """A hash of the objects' names, sizes and modification times that is independent of the store's location."""
+        """A hash of the names, sizes and modification times of the objects in the folder.
+
+        The hash does not depend on the location of the store.
+        """
         if not self._digest:
             start = self.prefix_length - len(self.name) - 1
             encoded = [
@@ -222,7 +226,8 @@ class FolderReader:
         manifest = loaded.record
         if manifest.id != folder.name or manifest.cluster != self.records.archive.cluster:
             raise ManifestInvalid(
-                f"the manifest belongs to another snapshot, {_escape_name(manifest.cluster)}/{_escape_name(manifest.id)}",
+                "the manifest belongs to another snapshot, "
+                f"{_escape_name(manifest.cluster)}/{_escape_name(manifest.id)}",
                 subject=self._url(stored),
                 next_step="The manifest was copied or edited. Compare it with the snapshot data in the same folder "
                 "before you use either.",
@@ -266,9 +271,10 @@ class FolderReader:
     def _read_verification(
         self, stored: StoreEntry, level: VerificationLevel, manifest: Manifest, attestation: TrustedAttestation | None
     ) -> tuple[Verification, bool]:
-        """Return a verification result and whether it is trusted.
+        """Read a verification result, and return it together with a flag that indicates whether it is trusted.
 
-        The result needs an acceptable signature. If it passed, it must also match the digests in the manifest.
+        To be trusted, a result must have an acceptable signature. A result that reports success must also match the
+        digests in the manifest.
         """
         loaded = self.records.read(stored, Verification)
         verification = loaded.record

@@ -1,7 +1,7 @@
 """Finds snapshots that are hidden by delete markers in a versioned bucket.
 
-Listing the folder names and the removal records each takes one request per 1,000 snapshots. The search then examines
-the incomplete folders that etcd-dr did not delete.
+The search first lists the folder names and the removal records. Each of these listings takes one request per 1,000
+snapshots. It then examines the folders that are incomplete but were not deleted by etcd-dr.
 """
 
 from __future__ import annotations
@@ -21,13 +21,17 @@ from etcd_dr.workflows.archive import Archive, LoadedRecord, ParallelReader
 from etcd_dr.workflows.snapshots.folders import SnapshotFolder, parse_folder_name
 
 _FOLDERS_PER_PAGE = 100
-"""A page has 1,000 versions, and a deleted snapshot has about five objects and five delete markers."""
+"""The approximate number of deleted snapshots that fit on one page of an object version listing.
+
+A page has 1,000 versions, and a deleted snapshot has about five objects and five delete markers.
+"""
 
 
 def with_hidden_snapshots(archive: Archive, catalog: Catalog, folders: Sequence[SnapshotFolder]) -> Catalog:
-    """Return the catalog with its hidden snapshots. `folders` is the listing that it was read from.
+    """Return a copy of the catalog that also lists the snapshots that are hidden by delete markers.
 
-    Store errors are recorded instead of raised, because the listed snapshots remain usable.
+    `folders` contains the snapshot folders from which the catalog was built. Store errors are recorded in the catalog
+    instead of being raised, because the visible snapshots are still usable.
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore):
@@ -54,9 +58,10 @@ def check_version_listing(archive: Archive) -> HiddenCheckFailure | None:
 
 
 def has_hidden_manifest(archive: Archive, snapshot_id: SnapshotId) -> bool:
-    """Return whether a folder that looks like an interrupted upload belongs to a hidden snapshot.
+    """Return whether a snapshot's manifest is hidden by a delete marker.
 
-    Without permission to list versions the result is False. Raises StoreError for other failures.
+    The folder of such a snapshot looks like an interrupted upload. Returns False if the credentials do not allow
+    listing object versions. Raises StoreError for other failures.
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
@@ -116,10 +121,11 @@ def _hidden_snapshot(
 
 
 def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalog: Catalog, names: set[str]) -> set[str]:
-    """Return the snapshot IDs in `names` that have a removal record, including records hidden by a recursive delete.
+    """Return the snapshot IDs in `names` that have a removal record.
 
-    If trusted signers are configured, an unsigned record must not conceal a loss. To save requests, the signature is
-    checked only for snapshots that have vanished or that are newer than every listed snapshot.
+    A record counts even if a recursive delete has hidden it behind a delete marker. If trusted signers are configured,
+    signatures are checked so that a forged record cannot conceal the loss of a snapshot. To save requests, this check
+    is limited to snapshots that are reported as vanished or are newer than every listed snapshot.
     """
     layout = archive.layout
     keys = {name: layout.removal_record(SnapshotId.parse(name)) for name in names}

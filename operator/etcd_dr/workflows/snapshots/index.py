@@ -1,14 +1,17 @@
 """Loads, extends and stores the catalog index, whose format is defined in `domain/snapshots/index.py`.
 
-- The newest snapshots, which a recovery would use, are always read from their records. A small store has no index.
-- The index is optional. It is ignored if it is damaged, incompatible or untrusted. A failed write is only logged.
-- Bit rot does not change a record's size or modification time, so the index would mask it. `snapshot verify`, `snapshot
-  prune` and the operator's re-verification therefore call `rebuild_index`. The operator's retention uses the existing
-  index.
-- A snapshot is not indexed while any of its listed records is unreadable. A replicated bucket can list a record before
-  it can return it, and an index entry would hide that record until the listing changes.
-- Only blocks that were built under the local signing key are signed. Building a block checks each record's own
-  signature, because the next reader may not trust the signer of a manifest that references the record.
+- The newest snapshots, which a recovery would use, are always read from their records instead of from the index. A
+  store with few snapshots has no index.
+- The index is optional, and is ignored if it is damaged, incompatible or untrusted. If it cannot be written, the error
+  is only logged.
+- The index can mask bit rot, because bit rot does not change a record's size or modification time. `snapshot verify`,
+  `snapshot prune` and the operator's re-verification therefore call `rebuild_index`. The operator uses the existing
+  index when it prunes snapshots.
+- A snapshot is not indexed while any of its records is unreadable. A replicated bucket can list a record before the
+  record is readable. An index entry created at that time would omit the record until the folder's listing changes.
+- An index block is signed only if it was built by a process with the same signing key. When a block is built, the
+  signature of each individual record is checked. A reference from a signed manifest is not sufficient, because a later
+  reader may not trust the signer of that manifest.
 - If two processes write the index, the last write wins. Both versions are valid.
 """
 
@@ -158,7 +161,8 @@ def update_index(archive: Archive) -> None:
 def _may_store(archive: Archive) -> bool:
     """Return whether this process can write a trusted index without user interaction.
 
-    A signing key is required if trusted signers are configured. Hardware keys are excluded because they need a touch.
+    If trusted signers are configured, a signing key is required. Hardware security keys cannot be used, because the
+    user would have to touch the device to sign the index.
     """
     signatures = archive.store.signatures
     if signatures.public_key:
@@ -171,7 +175,11 @@ def _list_committed(archive: Archive) -> list[SnapshotFolder]:
 
 
 def _current_index(archive: Archive, now: datetime) -> CatalogIndex:
-    """Discard an index with a future timestamp, because its clock skew corrections depend on the current time."""
+    """Return the cached catalog index, loading it from the store if necessary.
+
+    If the cached index has a timestamp in the future, it is discarded, because its corrections for clock skew depend on
+    the current time.
+    """
     state = archive.cache.index
     with state.lock:
         if state.current is None or is_in_future(state.current.at, now=now):
@@ -234,8 +242,8 @@ def _build_blocks(
 class _SignerReader(RecordReader):
     """A record reader that tracks who signed each record.
 
-    `signers` maps a snapshot ID and an object key to the signing key and the record's digest. The signing key is empty
-    if the record is unsigned or the signer is unknown.
+    `signers` stores the signing key and the digest of each record, indexed by snapshot ID and object key. The signing
+    key is empty if the record is unsigned or the signer is unknown.
     """
 
     def __init__(self, archive: Archive) -> None:

@@ -28,7 +28,10 @@ _MAX_QUICK_SCAN_KEYS = 10_000
 """The number of etcd keys after which a quick scan stops if it has found no encrypted value."""
 _CANCEL_CHECK_INTERVAL = 1000
 _HEAD_BYTES = 256
-"""Enough bytes to cover a record's header fields and the name of the value's encryption key."""
+"""The number of bytes to inspect at the start of each record.
+
+This is enough to include the header fields and the name of the key that encrypted the value.
+"""
 
 
 class KeyFileDependencies(Protocol):
@@ -47,7 +50,10 @@ class KeyFileDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class KeyFiles:
-    """A parser for EncryptionConfiguration files, and an optional local file that is not stored with the snapshots."""
+    """The inputs for testing EncryptionConfiguration files.
+
+    `read` parses a file. `configured` is an optional local file that is tested but is not stored with the snapshots.
+    """
 
     read: ReadKeys
     configured: CompanionSource | None = None
@@ -67,11 +73,11 @@ def try_key_files(
 ) -> tuple[KeyFileTrial, ...]:
     """Test each EncryptionConfiguration file against a sample of the database's encrypted values.
 
-    The sample covers each resource kind and encryption key, because older objects may still need a key that was removed
-    too early. The result is empty if there are no such files or values.
+    The sample includes every resource kind and encryption key, because older objects may still need a key that has been
+    removed from the configuration. The result is empty if there are no configuration files or no encrypted values.
 
-    `files` are the snapshot's companion files. `is_quick` limits the scan to the newest etcd keys, which takes less
-    than 0.1 seconds. Errors other than Cancelled are only logged.
+    `files` contains the snapshot's companion files. If `is_quick` is set, only the newest etcd keys are scanned, which
+    takes less than 0.1 seconds. Errors other than Cancelled are only logged.
     """
     try:
         configured = GatheredFiles()
@@ -110,7 +116,10 @@ def try_key_files(
 def try_stored_key_files(
     plain: Path, manifest: Manifest, *, dependencies: KeyFileDependencies
 ) -> tuple[KeyFileTrial, ...]:
-    """Run `try_key_files`, or return the manifest's results if the companion files cannot be read."""
+    """Test whether the EncryptionConfiguration files stored with a snapshot can decrypt its values.
+
+    If the stored files cannot be read, the earlier test results from the manifest are returned.
+    """
     files: Sequence[CompanionFile] = ()
     if dependencies.key_files is None:
         return manifest.key_files

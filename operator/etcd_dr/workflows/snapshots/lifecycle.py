@@ -1,4 +1,4 @@
-"""Checks whether the bucket's lifecycle rules delete or archive data that the configuration keeps."""
+"""Checks whether the bucket's lifecycle rules delete or archive data that etcd-dr is configured to keep."""
 
 from __future__ import annotations
 
@@ -31,10 +31,11 @@ def check_lifecycle(
     interval: timedelta | None,
     has_pins: bool = False,
 ) -> tuple[LifecycleProblem, ...]:
-    """Return the lifecycle rule conflicts for one cluster, or a problem that explains why the check failed.
+    """Return the conflicts between the bucket's lifecycle rules and a cluster's retention settings.
 
-    `interval` is the longest time between two scheduled snapshots. The check takes one request, plus an object listing
-    if a conflicting rule filters by size.
+    If the rules cannot be checked, the result contains an entry that explains why. `interval` is the longest time
+    between two scheduled snapshots. The check normally takes one request. If a conflicting rule filters by object size,
+    the objects are also listed.
     """
     if not isinstance(archive.store, BucketStore):
         return ()

@@ -1,4 +1,4 @@
-"""Compares the member that a drill restored with the snapshot file and its manifest."""
+"""Checks that the etcd member restored during a drill matches the snapshot file and its manifest."""
 
 from __future__ import annotations
 
@@ -26,14 +26,15 @@ _MAX_REPORTED_KEYS = 5
 class MemberComparison:
     """Compares a restored member with the snapshot file and the manifest during a drill.
 
-    HashKV covers all of the data. A sample of keys is also compared byte for byte, which is easy to reproduce
-    independently. Sampling takes two passes over the file and keeps only the sample in memory.
+    The HashKV comparison covers all of the data. A sample of keys is also compared byte for byte, because that check is
+    easy to reproduce independently. Sampling takes two passes over the file and keeps only the sample in memory.
 
-    Leases can expire while the member runs, so reads use the snapshot's revision. Before etcd 3.5.10, HashKV rejects a
-    revision that equals the compact revision. The current revision is then requested instead, and the hash is used only
-    if the revision has not advanced.
+    Keys are read at the snapshot's revision, because leases can expire while the member runs. Before etcd 3.5.10,
+    HashKV rejects a revision that equals the compact revision. In that case, the hash of the current revision is
+    requested instead, and is used only if the member is still at the snapshot's revision.
 
-    `deadline` is the timeout for each request in seconds. `stop` is called periodically and raises to cancel.
+    `deadline` is the timeout for each request in seconds. `stop` is called periodically and can raise an exception to
+    cancel the comparison.
     """
 
     plain: Path
@@ -109,9 +110,11 @@ class MemberComparison:
         return self.running.member.hash_kv(revision=CURRENT_REVISION, deadline=self.deadline)
 
     def _check_key_count(self, *, has_marker: bool) -> DrillCheck:
-        """A revision bump creates an empty marker record.
+        """Check that the restored member has the same number of keys as the snapshot file.
 
-        The file's key count includes it, as etcdutl's does, but Range never returns it.
+        `has_marker` indicates that the file contains the empty marker record that a revision bump creates. The file's
+        key count includes this record, as it does in etcdutl. The record is subtracted from the expected count, because
+        etcd's Range API never returns it.
         """
         actual = self.running.admin.count_keys(revision=self.status.current_revision, deadline=self.deadline)
         expected = self.status.live_key_count

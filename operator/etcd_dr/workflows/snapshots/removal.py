@@ -1,22 +1,23 @@
 """Pins and deletes snapshots, and records who deleted each snapshot and why.
 
-- Every object is checked for an object lock first. If any object is locked, nothing is deleted.
+- Every object of a snapshot is checked for an object lock first. If any object is locked, nothing is deleted.
 - The manifest is deleted before the other objects. A crash therefore leaves a folder without a manifest, which
   `sweep_uploads` cleans up. Deletion is idempotent.
 - Legal holds and vendor-specific locks are detected only when a deletion fails. If the store rejects the deletion of
   the data, the manifest is written back so that the snapshot remains listed.
-- A snapshot with an unreadable manifest can be deleted only by its full ID, and only if a fresh read confirms that the
-  manifest is corrupt. An unknown format version or a store error does not count as corruption.
+- A snapshot with an unreadable manifest can be deleted only by its full ID, and only if reading the manifest again
+  confirms that it is corrupt. An unknown format version or a store error does not count as corruption.
 
-The removal record (`RemovedSnapshot`) is stored as `removed/<snapshot id>.json`.
+Each deletion is documented in a removal record (`RemovedSnapshot`), which is stored as `removed/<snapshot id>.json`.
 
-- It is written before the first deletion, so that a concurrent reader does not report the snapshot as vanished. It is
-  deleted again if the store rejects the deletion.
-- If the store is too full for the record, the manifest could not be written back either. In that case, the data is
-  deleted first and the record is written last.
-- Without a signing key, the record is still written for the monthly report. If trusted signers are configured, the
-  snapshot is then reported as vanished until a user acknowledges it.
-- If the credentials allow deleting but not writing, the snapshot is deleted and the missing record is logged.
+- The record is written before any object is deleted, so that a concurrent reader does not report the snapshot as
+  vanished. If the snapshot cannot be deleted, the record is removed.
+- If the store has no space for the record, the data is deleted first and the record is written last. The order changes
+  because a deleted manifest could not be written back to a full store.
+- If there is no signing key, an unsigned record is written, because the monthly report needs it. If trusted signers are
+  configured, such a snapshot is reported as vanished until a user acknowledges the deletion.
+- If the credentials allow deleting but not writing, the snapshot is deleted, and the failure to write the record is
+  logged.
 """
 
 from __future__ import annotations
@@ -123,9 +124,10 @@ class SnapshotDeletion:
 def delete_snapshot(
     archive: Archive, snapshot: Snapshot, catalog: Catalog, *, force: bool, by: str = ""
 ) -> SnapshotDeletion:
-    """Delete a snapshot for the user `by`.
+    """Delete a snapshot, and record `by` as the user who requested the deletion.
 
-    `force` skips `check_deletable`. Raises ObjectLocked if an object is locked.
+    If `force` is set, the safety checks in `check_deletable` are skipped. Raises ObjectLocked if any of the snapshot's
+    objects is locked.
     """
     if not force:
         check_deletable(archive, snapshot, catalog)
@@ -269,7 +271,10 @@ def delete_objects(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeleti
 
 
 def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> DeletionLock | None:
-    """Return the object lock that expires last, if any. Listings omit locks, so each object is queried."""
+    """Return the object lock that expires last among the given objects, or None if no object is locked.
+
+    Each object is queried separately, because store listings do not include lock information.
+    """
     locks = []
     for key in keys:
         try:
@@ -282,7 +287,10 @@ def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> Deletio
 
 
 def _read_manifest(archive: Archive, key: str) -> bytes | None:
-    """Return the manifest's bytes for undoing its deletion, or None if it is missing or too large to be valid."""
+    """Return the manifest's bytes, so that the manifest can be written back if the snapshot's deletion fails.
+
+    Returns None if the manifest is missing or too large to be valid.
+    """
     size_bytes = archive.size_of(key)
     if size_bytes is None or size_bytes > MAX_MANIFEST_BYTES:
         return None
@@ -364,9 +372,10 @@ def build_minimal_removal_record(archive: Archive, snapshot_id: SnapshotId, *, b
 
 
 def write_removal_record(archive: Archive, removal: RemovedSnapshot, *, is_last_try: bool = False) -> bool:
-    """Write a removal record. Return False if the store is full and the caller should retry after freeing space.
+    """Write a removal record. Return False if the store is full and the caller should free space and retry.
 
-    Raises StoreUnreachable. Other failures are only logged, including a full store if `is_last_try` is set.
+    If `is_last_try` is set and the store is full, the error is logged instead. Raises StoreUnreachable if the store
+    cannot be reached. All other failures are only logged.
     """
     signatures = archive.store.signatures
     failure = None
@@ -391,13 +400,16 @@ def write_removal_record(archive: Archive, removal: RemovedSnapshot, *, is_last_
 
 
 def _delete_removal_record(archive: Archive, snapshot_id: SnapshotId) -> None:
-    """Delete the removal record after a failed deletion. Errors are harmless, because the snapshot still exists."""
+    """Delete the removal record of a snapshot that could not be deleted.
+
+    Store errors are ignored, because a leftover record is harmless while the snapshot still exists.
+    """
     with suppress(StoreError):
         archive.store.delete(archive.layout.removal_record(snapshot_id))
 
 
 def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) -> None:
-    """Write a removal record for a vanished snapshot so that it is no longer reported.
+    """Write a removal record for a vanished snapshot, so that the snapshot is no longer reported as missing.
 
     A signing key is required, because an unsigned record would be ignored.
     """
@@ -449,10 +461,10 @@ def read_removal_records(archive: Archive, listed: Iterable[ListedRemoval]) -> t
 
 
 def sweep_removal_records(archive: Archive) -> None:
-    """Delete expired removal records. Raises StoreError if the listing fails.
+    """Delete expired removal records. Raises StoreError if the records cannot be listed.
 
-    A record is kept while a manifest references its snapshot, which would otherwise be reported as vanished. Locked
-    records are left for a later run.
+    A record is kept as long as any manifest references the deleted snapshot. Without the record, that snapshot would be
+    reported as vanished. Locked records are left for a later run.
     """
     now = archive.context.clock.now()
     expired = [

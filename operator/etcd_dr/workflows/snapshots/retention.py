@@ -1,11 +1,12 @@
 """Prunes snapshots and change log segments according to the retention policy.
 
-The plan is complete before anything is deleted. Nothing is pruned if the newest verified snapshot's data is missing or
-has the wrong size. Snapshots are deleted oldest first, each after another check for a pin, and segments are deleted
-last.
+All deletions are planned before anything is deleted. If the data of the newest verified snapshot is missing or has the
+wrong size, nothing is pruned. Snapshots are deleted oldest first, and each snapshot is checked again for a pin just
+before it is deleted. Segments are deleted last.
 
 A locked snapshot is left intact and reported. Other deletion errors may affect only one snapshot, so pruning continues
-unless the store is unreachable or unreadable. The caller raises `failure` after reporting the results.
+unless the store is unreachable or unreadable. The first such error is returned in `RetentionOutcome.failure`, and the
+caller raises it after reporting the results.
 """
 
 from __future__ import annotations
@@ -76,15 +77,15 @@ def apply_retention(
 ) -> RetentionOutcome:
     """Delete the snapshots that the policy does not retain, and return the outcome.
 
-    Set `is_full` if the store has no space for a new snapshot. If normal pruning would free less than the size of the
-    newest snapshot, the snapshots that the new one would replace are deleted early. Only enough are deleted to free the
-    space, because the new snapshot may still fail.
+    Set `is_full` if the store has no space for a new snapshot. In that case, if normal pruning would free less than the
+    size of the newest snapshot, this function also deletes snapshots that would expire after the next snapshot is
+    taken. It deletes only as many as are needed to free enough space, because the next snapshot may still fail.
 
-    `changes` sets the retention of the change log. While recording is enabled, the snapshots that the log depends on
-    are retained. If `changes` is None, the log is ignored.
+    `changes` contains the retention settings of the change log. While recording is enabled, the snapshots that the log
+    depends on are retained. If `changes` is None, the log is ignored.
 
-    Raises SnapshotDamaged if the newest verified snapshot does not match its manifest, StoreError if the store is
-    unreachable or unreadable, or Cancelled between deletions.
+    Raises SnapshotDamaged if the newest verified snapshot does not match its manifest, and StoreError if the store is
+    unreachable or unreadable. Cancelled can be raised between deletions.
     """
     listed = list_changes(archive) if changes is not None else []
     retained_log = RetainedLog(ChangeLog.of(listed), changes.keep) if changes is not None and changes.enabled else None
@@ -117,8 +118,9 @@ def apply_retention(
 def _check_for_losses(archive: Archive, catalog: Catalog, plan: RetentionPlan) -> None:
     """Raise SnapshotDamaged if the newest verified snapshot has been lost or damaged.
 
-    Older snapshots must be kept until an administrator has investigated. If any trusted snapshots exist, untrusted
-    snapshots are ignored, because anyone with write access could store a manifest without data.
+    The error stops pruning, so that older snapshots are kept until an administrator has investigated. If any trusted
+    snapshots exist, this check ignores untrusted snapshots, because anyone with write access could store a manifest
+    without data.
     """
     if not catalog.snapshots:
         catalog = catalog.with_trusted([str(snapshot.id) for snapshot in catalog.unsigned])
@@ -208,7 +210,11 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
 
 
 def _failure_to_report(pruned: PrunedChanges, policy: RetentionPolicy) -> StoreError | None:
-    """Ignore errors if the policy is empty, because a process with other credentials is then assumed to prune."""
+    """Return the error that occurred while pruning the change log, or None if there is nothing to report.
+
+    If the retention policy is empty, the error is ignored, because another process with different credentials is
+    assumed to be responsible for pruning.
+    """
     return None if policy.is_empty else pruned.failure
 
 
@@ -229,7 +235,8 @@ def add_free_space_hint(
         )
     elif outcome.removed:
         advice = (
-            f"The retention policy removed {format_count(len(outcome.removed), 'snapshot')}, but this did not free enough "
+            f"The retention policy removed {format_count(len(outcome.removed), 'snapshot')}, but this did not free "
+            "enough "
             "space. In a versioned bucket, deleted objects use space until a lifecycle rule expires them."
         )
     else:

@@ -1,12 +1,13 @@
 """Verifies and signs snapshots that have no trusted signature.
 
-`vouched.json` holds the signed digests of the manifest and the verification results. They are computed before the data
-is checked, so the signature covers nothing written later. The manifest covers all other objects by digest.
+`vouched.json` holds the signed digests of the manifest and the verification results. The digests are computed before
+the data is checked, so the signature does not cover records that are written later. The snapshot's other objects are
+covered indirectly, because the manifest contains their digests.
 
 New verification results are stored only if the snapshot was unverified, because each extra record slows down listings.
 
-If no trusted signers are configured yet, earlier unsigned deletions are signed too. Otherwise, those snapshots would be
-reported as missing as soon as signers are configured.
+If no trusted signers are configured yet, the removal records of previously deleted snapshots are also signed. Without
+signed records, those snapshots would be reported as missing as soon as trusted signers are configured.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ from etcd_dr.workflows.snapshots.verify import VerifyDependencies, VerifyOutcome
 
 @dataclass(frozen=True, slots=True)
 class SigningCandidate:
-    """A snapshot that has been checked for signing.
+    """A snapshot that has been checked to determine whether it can be signed.
 
-    `records` contains the digests to sign. `problem` explains why the snapshot cannot be signed, and is empty if it
-    can.
+    `records` contains the digests to sign. `problem` explains why the snapshot cannot be signed, or is empty if there
+    is no problem.
     """
 
     snapshot: Snapshot
@@ -70,9 +71,11 @@ def _has_signature(archive: Archive, snapshot: Snapshot) -> bool:
 
 
 def find_removed(archive: Archive, catalog: Catalog, *, by: str) -> tuple[RemovedSnapshot, ...]:
-    """Return deletion records to sign for missing snapshots that a manifest or `newest.json` refers to, oldest first.
+    """Return the removal records that need to be signed, oldest first.
 
-    The result is empty if trusted signers are configured, because each missing snapshot must then be investigated.
+    A signed record is needed for each snapshot that no longer exists but is still referenced by a manifest or by
+    `newest.json`. If trusted signers are already configured, the result is empty, because the user must investigate
+    each missing snapshot.
     """
     if archive.store.signatures.are_required:
         return ()
@@ -84,9 +87,10 @@ def find_removed(archive: Archive, catalog: Catalog, *, by: str) -> tuple[Remove
 
 
 def _unsigned_removal(archive: Archive, name: str, *, by: str) -> RemovedSnapshot | None:
-    """Return None if the record is already signed or `name` is invalid.
+    """Return the removal record to sign for the deleted snapshot `name`.
 
-    Create a missing record, because older releases wrote none.
+    Returns None if the record is already signed or `name` is not a valid snapshot ID. If the store has no usable
+    record, a new record is built, because older etcd-dr releases did not write removal records.
     """
     try:
         snapshot_id = SnapshotId.parse(name)

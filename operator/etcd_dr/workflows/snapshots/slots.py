@@ -1,17 +1,19 @@
-"""Coordinates operator replicas so that each slot in the schedule produces only one snapshot.
+"""Coordinates operator replicas so that each scheduled time (slot) produces only one snapshot.
 
-1. Before a replica starts, it writes a claim with put-if-absent. The other replicas then wait.
-2. After it has stored everything except the manifest, it writes a decision with put-if-absent. If another replica's
-   decision exists, it deletes its own upload.
-3. The winner writes the manifest. If it crashes first, another replica writes the manifest from the decision. The write
-   is idempotent, so it is safe if the winner was only paused.
+1. Before a replica starts a snapshot, it writes a claim record with put-if-absent. The other replicas then wait.
+2. After the replica has stored everything except the manifest, it writes a decision record with put-if-absent. If
+   another replica has already written a decision, this replica deletes its own upload.
+3. The replica that wrote the decision writes the manifest. If it crashes first, another replica writes the manifest,
+   using the copy in the decision. This write is idempotent, so it is safe even if the first replica was only paused.
 
-Two replicas can work on one slot, for example if a paused replica loses its lease, but only one commits. If the store
-has no conditional writes, each step checks before it writes, and a duplicate is unlikely but possible.
+Two replicas can work on the same slot, for example if a paused replica loses its lease, but only one of them commits a
+snapshot. If the store does not support conditional writes, each step checks for an existing record before it writes. A
+duplicate snapshot is then unlikely but possible.
 
-A decision causes other replicas to sign its manifest. If trusted signers are configured, an untrusted decision is
-ignored and replaced. A replica with a signing key never commits the manifest of an unknown signer. Claims are unsigned,
-because a forged claim only causes a limited delay. `domain/snapshots/schedule.py` defines the records.
+Decisions must be authentic, because other replicas sign the manifest that a decision contains. If trusted signers are
+configured, an untrusted decision is ignored and replaced. A replica with a signing key never commits a manifest from an
+unknown signer. Claims are unsigned, because a forged claim only causes a limited delay. `domain/snapshots/schedule.py`
+defines both records.
 """
 
 from __future__ import annotations
@@ -44,9 +46,9 @@ CLAIM_RETENTION = timedelta(days=7)
 
 _FINISH_AFTER_SECONDS = 60.0
 _MAX_LIFETIME_FACTOR = 2
-"""The maximum lifetime of a stored claim, as a multiple of the local lifetime.
+"""The maximum accepted lifetime of a stored claim, as a multiple of this replica's own claim lifetime.
 
-Claims are unsigned and may be forged.
+The limit is needed because claims are unsigned and could be forged.
 """
 _MAX_CLAIM_AGE = timedelta(hours=6)  # The limit for readers that have no configured claim lifetime.
 _MIN_WAIT_SECONDS = 1.0
@@ -73,7 +75,10 @@ class BusySlot:
 
 @dataclass(frozen=True, slots=True)
 class CompletedSlot:
-    """A slot whose snapshot has already been taken. It is not taken again, even if it has since been deleted."""
+    """A schedule slot whose snapshot has already been taken.
+
+    No new snapshot is taken for this slot, even if the original snapshot has since been deleted.
+    """
 
     reason: str
 
@@ -208,7 +213,10 @@ class SlotArbiter:
         )
 
     def _newest_claim(self, slot: datetime) -> tuple[int, SlotClaim | None]:
-        """Return the number of the newest claim, or 0 if there are no claims, and the claim if it is readable."""
+        """Return the sequence number and the content of the slot's newest claim.
+
+        The number is 0 if the slot has no claims. The content is None if the claim is missing or unreadable.
+        """
         folder = self.archive.layout.slot_claims(slot)
         numbers = [claim_number(stored.key.removeprefix(folder)) for stored in self.archive.store.list(folder)]
         number = max((candidate for candidate in numbers if candidate is not None), default=0)
@@ -249,11 +257,11 @@ class SlotArbiter:
         return ClaimedSlot(slot, key, term, self.now())
 
     def _finish(self, existing: _StoredDecision, term: Term) -> BusySlot | CompletedSlot | None:
-        """Commit the snapshot in a stored decision if necessary, and return the state of the slot.
+        """Commit the snapshot that was chosen for a slot if it is still uncommitted, and return the slot's state.
 
-        Returns None if the signer is unknown and the slot can be claimed again. Another replica's decision is left
-        alone for a minute, because its manifest may be about to be written, or the snapshot may be in the process of
-        being deleted.
+        Returns None if the stored decision has an unknown signer, which means that the slot can be claimed again. If
+        another replica wrote the decision, the slot is reported as busy for the first minute. That replica may be about
+        to write the manifest, or a deletion of the snapshot may be in progress.
         """
         decision = existing.decision
         manifest = existing.decision.manifest
@@ -288,7 +296,7 @@ class SlotArbiter:
 
 
 def find_active_claim(archive: Archive) -> SlotClaim | None:
-    """Return an unexpired claim whose slot has no decision, if any."""
+    """Return an unexpired claim on a slot for which no snapshot has been chosen yet, or None if there is none."""
     now = archive.context.clock.now()
     store = archive.store
     claims = []
@@ -321,5 +329,8 @@ def sweep_claims(archive: Archive) -> None:
 
 
 def _retry_later(seconds: float, reason: str, *, lifetime_seconds: float = _MAX_WAIT_SECONDS) -> BusySlot:
-    """Return a bounded retry delay, so that the caller notices if the other replica finishes early."""
+    """Return a `BusySlot` that tells the caller when to check the slot again.
+
+    The delay is capped, so that the caller notices if the other replica finishes early.
+    """
     return BusySlot(max(_MIN_WAIT_SECONDS, min(seconds, lifetime_seconds / 4, _MAX_WAIT_SECONDS)), reason)

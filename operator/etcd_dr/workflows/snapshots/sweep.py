@@ -1,8 +1,8 @@
 """Cleans up after interrupted snapshot uploads.
 
-The cleanup considers only this cluster's snapshot folders with valid names. They must be older than the grace period,
-because an upload in progress looks the same as an interrupted one. It checks again for a manifest just before deleting
-a folder.
+Only snapshot folders that belong to this cluster and have valid names are considered. A folder is deleted only if it is
+older than the grace period, because an upload in progress looks the same as an interrupted upload. Just before a folder
+is deleted, it is checked again to confirm that it has no manifest.
 """
 
 from __future__ import annotations

@@ -2,19 +2,20 @@
 
 1. Remove scratch files left by killed processes.
 2. Collect the companion files, if any are configured (companions.py).
-3. Query the members and choose the source (domain/snapshots/member_choice.py).
-4. Check that the store prefix belongs to this cluster (claim.py): by ID now, and by content before step 6.
-5. Try the members in turn (attempt.py). Test the API server's encryption keys against the received database, and
-   compare it with the change log and the live member list.
+3. Query the members and choose the source member (domain/snapshots/member_choice.py).
+4. Use the cluster ID to check that the store prefix belongs to this cluster (claim.py). Before step 6, ownership is
+   also checked against the content of the database.
+5. Request a snapshot from each member in turn until one succeeds (attempt.py). Test the API server's encryption keys
+   against the received database, and compare the database with the change log and the live member list.
 6. Write the companion files, the verification results and finally the manifest (commit.py).
 
-If a member fails, the next one is tried. A store or disk failure stops the run, because another member would not help.
-A second damaged database also stops it, because that indicates a wider problem. If the connection to the only member
-breaks, steps 3 to 5 are repeated.
+If the store or the local disk fails, the run stops, because trying another member would not help. The run also stops if
+it receives a second damaged database, because that indicates a wider problem. If only one member is available and the
+connection to it breaks, steps 3 to 5 are repeated.
 
-Nothing is visible in the store before step 6. A snapshot that does not match the live members is still committed,
-because it may be the last good copy of a failing cluster. The failed verification is recorded and reported in the
-outcome.
+The snapshot is not visible in the store before step 6. A snapshot that does not match the live members is still
+committed, because it may be the last good copy of a failing cluster's data. The failed verification is recorded and
+reported in the outcome.
 """
 
 from __future__ import annotations
@@ -82,7 +83,11 @@ _MAX_DAMAGED_ATTEMPTS = 2
 
 
 class TakeSnapshotDependencies(AttemptDependencies, VerifyDependencies, Protocol):
-    """Dependencies for taking a snapshot, which may verify an older snapshot to identify the cluster."""
+    """The dependencies for taking a snapshot.
+
+    They include the verification dependencies, because an older snapshot may have to be verified to confirm the
+    cluster's identity.
+    """
 
     @property
     def companions(self) -> CompanionRequest | None: ...
@@ -99,7 +104,8 @@ class TakeSnapshotRequest:
     """The parameters for taking a snapshot.
 
     `reason` is recorded in the manifest. `endpoint` selects the source member, which is chosen automatically by
-    default. If the endpoints point to several clusters, `cluster_id` selects one instead of the store's marker.
+    default. If the endpoints point to several clusters, `cluster_id` selects the cluster to back up. By default, the
+    cluster marker in the store determines the cluster.
     """
 
     reason: str
@@ -136,7 +142,7 @@ class SnapshotOutcome:
     warnings: tuple[str, ...]
     duration_seconds: float
     usage: UsageTable | None = None
-    """The space usage of the database, including any names that the manifest omits."""
+    """The space usage of the database, including user-chosen names that may be omitted from the manifest."""
 
     @property
     def failed_verifications(self) -> tuple[Verification, ...]:
@@ -150,9 +156,9 @@ class SnapshotOutcome:
 def take_snapshot(
     request: TakeSnapshotRequest, *, dependencies: TakeSnapshotDependencies, hooks: SnapshotHooks = NO_HOOKS
 ) -> SnapshotOutcome:
-    """Take, verify and commit a snapshot. A failed run leaves no visible snapshot.
+    """Take, verify and commit a snapshot. If the run fails, no snapshot appears in the store.
 
-    If every member fails, raises NoUsableMember, or the member's error if there is only one.
+    Raises NoUsableMember if every member fails. If there is only one member, that member's error is raised instead.
     """
     return _SnapshotRun(request, dependencies, hooks, dependencies.context.clock.monotonic()).run()
 
@@ -193,10 +199,11 @@ class _SnapshotRun:
         )
 
     def _receive(self) -> tuple[MemberChoice, MemberList | None, ReceivedSnapshot]:
-        """Choose a member and receive its snapshot.
+        """Choose a member and receive a snapshot from it.
 
-        The members are queried again after waiting for a defragmentation. They are also queried again if the connection
-        to the only member breaks, because it may have restarted or its address may now reach another member.
+        If the run has to wait for a defragmentation, the members are queried again afterward. They are also queried
+        again if the connection to the only available member breaks, because that member may have restarted, or its
+        address may now belong to another member.
         """
         connection_error: MemberUnreachable | None = None
         has_waited = False
@@ -349,7 +356,10 @@ class _SnapshotRun:
                 self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 
     def _warn_if_stale(self, received: ReceivedSnapshot, live: LiveCluster) -> None:
-        """Warn if a proxy selected a lagging member. Other sources are checked before they send a snapshot."""
+        """Warn if the snapshot was taken through a proxy and came from a lagging member.
+
+        Directly connected members need no warning, because they are checked for lag before the snapshot is taken.
+        """
         revision = received.status.current_revision
         if received.source.observed.is_proxy and revision < (live.quorum_revision or 0):
             self.warnings.append(
@@ -361,7 +371,7 @@ class _SnapshotRun:
             )
 
     def _warn_of_downgrade(self, received: ReceivedSnapshot) -> None:
-        """Warn about an unfinished downgrade, because etcd 3.5 cannot start from a snapshot that records one."""
+        """Warn if the snapshot records an unfinished downgrade, because etcd 3.5 cannot start from such a snapshot."""
         if received.status.downgrade_to is not None:
             # Imported here so that an ordinary snapshot does not load the health rules.
             from etcd_dr.domain.health.findings.member_files import describe_downgrade  # noqa: PLC0415

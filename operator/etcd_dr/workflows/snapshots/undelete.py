@@ -18,9 +18,9 @@ _ERROR_TYPES: dict[str, type[StoreError]] = {StoreDenied.code: StoreDenied, Stor
 
 
 def prepare_undelete(archive: Archive) -> UndeletePlan | None:
-    """Return the objects to restore, or None if the store keeps no versions.
+    """Return a plan that lists the hidden objects to restore, or None if the store is not versioned.
 
-    Raises StoreError if the versions cannot be listed.
+    Raises StoreError if the object versions cannot be listed.
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
@@ -53,7 +53,10 @@ def undelete(archive: Archive, plan: UndeletePlan) -> None:
 
 
 def _raise_if_still_hidden(archive: Archive, bucket: BucketStore, plan: UndeletePlan) -> None:
-    """SeaweedFS 4.48 reports success when asked to remove a marker with the version ID "null", but keeps the marker."""
+    """Raise StoreError if any object in the plan is still hidden by a delete marker.
+
+    This check is needed because SeaweedFS 4.48 reports success but does not remove a marker whose version ID is "null".
+    """
     planned_keys = {hidden.key for hidden in plan.objects}
     remaining = [hidden.key for hidden in bucket.list_hidden(archive.layout.root) if hidden.key in planned_keys]
     if remaining:

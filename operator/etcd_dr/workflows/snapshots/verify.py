@@ -1,10 +1,10 @@
 """Verifies a stored snapshot and records the results.
 
-The `stored` level always runs. `intact` runs if the object can be decrypted, and `consistent` runs if live members have
-not compacted the snapshot's revision.
+The `stored` check always runs. The `intact` check runs if the snapshot can be decrypted. The `consistent` check runs if
+the live members have not yet compacted the snapshot's revision.
 
-A level that cannot run is reported as skipped and does not count as damage. Damage is reported instead of raised. An
-unreachable store gives an inconclusive result.
+A check that cannot run is reported as skipped, and does not mark the snapshot as damaged. If the snapshot is damaged,
+the result reports the damage, and no exception is raised. If the store is unreachable, the result is inconclusive.
 """
 
 from __future__ import annotations
@@ -98,7 +98,10 @@ class VerifyOutcome:
 
     @property
     def has_wrong_changes(self) -> bool:
-        """Whether the change log fails to reproduce this snapshot. The snapshot itself may still be intact."""
+        """Whether replaying the change log gives data that differs from this snapshot.
+
+        The snapshot itself may still be intact.
+        """
         return self.changes is not None and self.changes.result is VerificationResult.FAILED
 
     @property
@@ -109,7 +112,11 @@ class VerifyOutcome:
 def verify_snapshot(
     snapshot: Snapshot, *, up_to: VerificationLevel, dependencies: VerifyDependencies, record: bool = True
 ) -> VerifyOutcome:
-    """Verify a snapshot. If `record` is set, store the conclusive results and report a failed write in the outcome."""
+    """Verify a stored snapshot up to the level `up_to`.
+
+    If `record` is set, the conclusive results are written to the store. If that write fails, the error is reported in
+    the returned outcome.
+    """
     return _VerificationRun(snapshot, up_to, dependencies).run(record=record)
 
 
@@ -188,9 +195,10 @@ class _VerificationRun:
                 self._verify_consistent(file, status)
 
     def _add_expectations(self, plain: Path) -> None:
-        """Add the snapshot's expected environment to the latest verification if it differs from the manifest.
+        """Determine the environment that the snapshot needs, and add it to the latest verification result.
 
-        Every verification repeats this data, because the catalog reads only the newest verification of each level.
+        Nothing is added if the manifest already contains the same information. The information is repeated each time
+        the snapshot is verified, because the catalog reads only the newest result of each verification level.
         """
         dependencies = self.dependencies
         known = self.snapshot.expects

@@ -1,8 +1,8 @@
 """A private protobuf descriptor pool for the generated etcd stubs.
 
-Other Python etcd clients register `etcdserverpb` in the global pool, where a second, different definition fails with
-"duplicate symbol". The stubs must use the same names, because the names determine the gRPC method paths. A private pool
-lets them coexist with other clients in one process.
+Other Python etcd clients register the `etcdserverpb` package in the global pool, and registering a different definition
+there fails with "duplicate symbol". The stubs cannot use another package name, because the name is part of the gRPC
+method paths. A private pool lets the stubs coexist with other clients in one process.
 """
 
 from __future__ import annotations

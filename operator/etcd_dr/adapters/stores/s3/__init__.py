@@ -85,7 +85,10 @@ def _folder_names(pages: Iterator[S3Response], prefix: str) -> Iterator[str]:
 
 
 class S3ObjectStore(S3BucketWriter):
-    """An object store backed by an S3 bucket. The constructor validates the configured files but does not connect."""
+    """An object store backed by an S3 bucket.
+
+    The constructor validates the files that the configuration refers to, but it does not connect to S3.
+    """
 
     signatures: Signatures = NO_SIGNATURES
     _has_lock: bool | None = None
@@ -104,9 +107,10 @@ class S3ObjectStore(S3BucketWriter):
         )
 
     def advice(self) -> str:
-        """Return a warning if deleted objects are kept indefinitely as noncurrent versions, or an empty string.
+        """Return a warning if the bucket keeps deleted objects indefinitely as noncurrent versions.
 
-        Buckets with Object Lock need no warning, because etcd-dr deletes their versions explicitly.
+        Return an empty string if there is nothing to warn about. Buckets with Object Lock need no warning, because
+        etcd-dr explicitly deletes each object version in those buckets.
         """
         try:
             keeps_versions = self.call("get_bucket_versioning").get("Status") == "Enabled"
@@ -161,9 +165,9 @@ class S3ObjectStore(S3BucketWriter):
         return tuple(action for rule in rules for action in parse_rule(rule, object_tags=self.section.tags))
 
     def is_versioned(self) -> bool | None:
-        """Return whether versioning has ever been enabled, or None if the credentials cannot read the setting.
+        """Return whether versioning has ever been enabled, or None if access to that setting is denied.
 
-        Only True is cached, because versioning can be enabled at any time.
+        The result is cached only if it is True, because a user can enable versioning at any time.
         """
         if not self._is_known_versioned:
             try:
@@ -283,7 +287,11 @@ class S3ObjectStore(S3BucketWriter):
         )
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        """Yield incomplete uploads. If they cannot be listed, warn once so that snapshot deletion can continue."""
+        """Yield the incomplete multipart uploads under `prefix`.
+
+        If the store denies or does not support listing uploads, a single warning is logged instead of raising an error,
+        so that the caller can still delete snapshots.
+        """
         pages = self._paginate(
             "list_multipart_uploads",
             validate_prefix(prefix, store=self.url()),
@@ -313,7 +321,11 @@ class S3ObjectStore(S3BucketWriter):
     def _paginate(
         self, operation: str, prefix: str, token_fields: Mapping[str, str], **parameters: Any
     ) -> Iterator[S3Response]:
-        """Yield each page. `token_fields` maps pagination parameters to the response fields with their next values."""
+        """Call a paginated S3 operation and yield each page of results.
+
+        `token_fields` maps each pagination parameter to the response field that supplies its value for the next
+        request.
+        """
         tokens: dict[str, Any] = {}
         while True:
             page = self.call(operation, Prefix=prefix, **parameters, **tokens)
@@ -349,7 +361,10 @@ class S3ObjectStore(S3BucketWriter):
             )
 
     def _has_object_lock(self) -> bool:
-        """Query Object Lock once. If access is denied, rely on the store configuration."""
+        """Return whether the bucket has Object Lock enabled. The result is cached.
+
+        If access to the bucket's setting is denied, the value from etcd-dr's store configuration is used instead.
+        """
         with self._mutex:
             if self._has_lock is None:
                 try:
@@ -390,8 +405,9 @@ class S3ObjectStore(S3BucketWriter):
     def _delete_version(self, key: str, version: str, *, has_retention: bool) -> None:
         """Delete one version of an object.
 
-        `has_retention` means that the object has a retention period that has expired according to the local clock. The
-        store's clock may differ, so a denied request then raises ObjectLocked.
+        Set `has_retention` if the object has a retention period that has expired according to the local clock. If the
+        store denies the deletion of such an object, ObjectLocked is raised, because the period may not have expired
+        according to the store's clock.
         """
         try:
             self.call("delete_object", key=key, VersionId=version)

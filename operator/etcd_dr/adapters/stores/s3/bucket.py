@@ -2,16 +2,16 @@
 
 Every request goes through `S3Bucket.call`, which retries transient failures as follows:
 
-- Object transfers are limited only by the number of attempts. The default of five attempts includes 40 seconds of
-  backoff, so an upload survives a restart of the store.
+- Uploads and downloads have a maximum number of attempts, but no overall time limit. By default, there are five
+  attempts with a total of 40 seconds between them, so an upload survives a restart of the store.
 - All other requests must finish within `call_timeout`, including retries, because a user may be waiting.
-- After an outage has exhausted one request's retries, later requests get two attempts until the store responds.
-  Otherwise, a recovery would wait 40 seconds for each of its dozens of journal entries.
-- If the endpoint has never accepted a connection, the address is probably wrong. Interactive read-only commands then
-  fail after three seconds. Snapshot saves and the operator use the normal limits.
+- After one request has used up its retries during an outage, later requests are attempted only twice until the store
+  responds again. Without this limit, a recovery would wait 40 seconds to write each of its dozens of journal entries.
+- If the endpoint has never accepted a connection, interactive read-only commands fail after three seconds, because the
+  address is probably wrong. This rule does not apply to the operator or to commands that save a snapshot.
 
-botocore's own retries are unsuitable: they finish within a second, and its retry quota disables them after nine
-failures. The backoff needs no jitter, because requests already fail at different times.
+botocore's own retries are not used, because they finish within a second and its retry quota disables them after nine
+failures. The retry delays need no jitter, because requests already fail at different times.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ _BACKOFF_FACTOR = 4.0
 _MAX_DELAY_SECONDS = 30.0
 _LAST_ATTEMPT_BUDGET_FRACTION = 0.05
 OUTAGE_SECONDS = 30.0
-"""Duration after which a failure counts as an outage. With the default settings, uploads retry for longer."""
+"""How long a request must keep failing before the store is considered to have an outage.
+
+With the default settings, uploads are retried for longer than this.
+"""
 _ATTEMPTS_DURING_OUTAGE = 2
 _FAIL_FAST_SECONDS = 3.0
 S3Parameters = dict[str, Any]
@@ -69,12 +72,21 @@ CHECKSUM_ALGORITHMS = ("crc32c", "md5", "none")
 UNSUPPORTED_STATUSES = {400, 405, 501}
 S3Response = Mapping[str, Any]
 WRITE_ID_KEY = "etcd-dr-write"
-"""Metadata key for a random write ID, which shows whether a write succeeded if its response was lost."""
+"""The name of the object metadata field that holds a random ID for each write.
+
+If the response to a write is lost, this ID is used to check whether the write succeeded.
+"""
 CHUNK_BYTES = 1024 * 1024
 _UPLOAD_OPERATIONS = frozenset({"put_object", "create_multipart_upload", "upload_part", "complete_multipart_upload"})
-"""Operations that are retried for longer, because a failure would discard the data uploaded so far."""
+"""The S3 operations that upload data.
+
+They are retried for longer than other operations, because giving up would waste the data that was already uploaded.
+"""
 _REGION_ERROR_CODES = frozenset({"InvalidRegionName", "AuthorizationHeaderMalformed", "400"})
-"""Error codes for a rejected region. HEAD responses have no error code, so botocore reports the HTTP status."""
+"""The error codes that indicate that the store rejected the request's region.
+
+"400" is included because HEAD responses have no error code, and botocore reports the HTTP status instead.
+"""
 _LOG_DELAY_THRESHOLD_SECONDS = 1.0
 """Retry delays longer than this are logged, so that the user knows why the command is waiting."""
 _MAX_RESUMES_WITHOUT_PROGRESS = 2
@@ -111,7 +123,10 @@ class RetryPolicy:
         return min(self.idle_timeout_seconds, max(self.budget_seconds - elapsed_seconds, minimum))
 
     def retry_delay(self, attempt: int, *, elapsed_seconds: float, last_attempt_seconds: float) -> float | None:
-        """Return the delay in seconds, shortened so that another attempt fits the budget, or None to stop retrying."""
+        """Return the number of seconds to wait before the next attempt, or None to stop retrying.
+
+        If `budget_seconds` is set, the delay is shortened as needed to leave enough time for the next attempt.
+        """
         if attempt >= self.attempts:
             return None
         pause = min(_INITIAL_DELAY_SECONDS * _BACKOFF_FACTOR ** (attempt - 1), _MAX_DELAY_SECONDS)
@@ -146,10 +161,11 @@ class ChecksumNegotiator:
             self._algorithms = CHECKSUM_ALGORITHMS[:-1] if section.locks_objects else CHECKSUM_ALGORITHMS
 
     def send(self, request: Callable[[str], T]) -> T:
-        """Call `request` with each checksum algorithm until one is accepted, and return the response.
+        """Call `request` with each checksum algorithm until the store accepts one, and return the response.
 
-        Most rejections are unrelated to checksums, so an algorithm is dropped for future requests only if a fallback
-        succeeds. Raises the first error if all algorithms fail.
+        If a fallback algorithm succeeds, future requests skip the algorithms that were rejected. If all algorithms
+        fail, the first error is raised and all of them remain enabled, because most rejections are unrelated to
+        checksums.
         """
         first_error: StoreMisconfigured | None = None
         for index, algorithm in enumerate(algorithms := self._algorithms):
@@ -234,8 +250,9 @@ class S3Bucket:
     def _retry_with_default_region(
         self, operation: str, key: str, parameters: S3Parameters, *, first_error: StoreError
     ) -> S3Response:
-        """Retry with the default region, because EKS pods inherit an AWS region that Cloudflare R2 and Garage
-        reject.
+        """Resend a request with the default region after the store has rejected the inherited region.
+
+        This is needed because EKS pods inherit an AWS region, which Cloudflare R2 and Garage do not accept.
         """
         previous_client = self._client
         self._is_region_inherited = False
@@ -264,10 +281,11 @@ class S3Bucket:
         is_abandoned: Callable[[], bool] = lambda: False,
         **parameters: Any,
     ) -> S3Response:
-        """Call the boto3 client method `operation` with retries.
+        """Call the boto3 client method named by `operation`, retrying after transient failures.
 
-        Raises Cancelled if cancellation interrupts a retry delay. Cleanup requests that are sent after cancellation get
-        one attempt and raise their own errors.
+        Raises Cancelled if the call is canceled while it waits to retry. A request that starts after cancellation, such
+        as a cleanup request, is attempted only once. If that attempt fails, the store error is raised instead of
+        Cancelled.
         """
         retry_policy = retry_policy or (self.transfer_policy if operation in _UPLOAD_OPERATIONS else self.call_policy)
         if self._is_in_outage:
@@ -339,7 +357,8 @@ class S3Bucket:
     def head_object(self, key: str, *, retry_policy: RetryPolicy | None = None) -> S3Response:
         """Return the HeadObject response for `key`.
 
-        HEAD also returns 404 if the bucket is missing, so the first 404 triggers a check that the bucket exists.
+        S3 returns 404 for both a missing object and a missing bucket. The first time this method receives a 404, it
+        therefore checks that the bucket exists.
         """
         try:
             return self.call("head_object", key=key, retry_policy=retry_policy, **self.sse_c_parameters)
@@ -372,7 +391,10 @@ class S3Bucket:
         self._client.close()
 
     def creation_parameters(self, *, write_id: str) -> S3Parameters:
-        """Return the request parameters for creating an object. Any retention period starts now."""
+        """Return the request parameters for creating an object.
+
+        If a retention period is configured, its end is calculated from the current time.
+        """
         section = self.section
         parameters = {"Metadata": {WRITE_ID_KEY: write_id}, **self.encryption_parameters()}
         if section.object_lock_legal_hold:
@@ -437,9 +459,10 @@ def entry_from_head(key: str, response: S3Response) -> StoreEntry:
 
 
 class S3ObjectReader:
-    """Downloads an object, and resumes if the connection fails.
+    """Downloads an object, and resumes the download if the connection fails.
 
-    A replaced object or a truncated download always raises an error. `close` is safe to call at any time.
+    An error is always raised if the object is replaced during the download or if the data is truncated. It is safe to
+    call `close` at any time.
     """
 
     def __init__(self, bucket: S3Bucket, key: str, *, is_large: bool, version_id: str | None = None) -> None:

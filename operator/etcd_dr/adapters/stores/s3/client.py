@@ -1,9 +1,9 @@
 """Create boto3 sessions and clients that work with both old and new S3 implementations.
 
-etcd-dr computes its own checksums, so botocore adds one only if S3 requires it. Since version 1.36, botocore sends
-checksum trailers by default, which older stores reject or even save as part of the object.
+Since version 1.36, botocore sends checksum trailers by default, which older stores reject or even save as part of the
+object. etcd-dr computes its own checksums, and configures botocore to add a checksum only if S3 requires one.
 
-Clients do not retry requests. `S3Bucket.call` handles retries.
+The clients do not retry requests, because `S3Bucket.call` handles retries.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
 DEFAULT_SIGNING_REGION = "us-east-1"
-"""Signing region for a custom endpoint if none is configured. Most stores other than AWS ignore the region."""
+"""The region used to sign requests to a custom endpoint if no region is configured.
+
+Most stores other than AWS ignore the region.
+"""
 
 
 class ServiceModelLoader(Loader):  # type: ignore[misc]  # botocore has no type annotations
@@ -45,11 +48,15 @@ class ServiceModelLoader(Loader):  # type: ignore[misc]  # botocore has no type 
 
 
 _MODEL_LOADER = ServiceModelLoader()
-"""The loader is shared by all sessions, because the S3 model is slow to load and uses about 12 MB."""
+"""The botocore model loader. All sessions share it, because the S3 model loads slowly and uses about 12 MB."""
 
 
 def open_session(section: S3Section) -> Any:
-    """Create a session that prefers AWS_REGION, as other AWS tools do. botocore reads only AWS_DEFAULT_REGION."""
+    """Create a boto3 session with the configured credentials.
+
+    If AWS_REGION is set, the session uses that region, as other AWS tools do. By default, botocore reads only
+    AWS_DEFAULT_REGION.
+    """
     if uses_credential_files(section):
         session = botocore.session.Session()
         session.register_component("credential_provider", CredentialResolver([FileCredentials(section)]))
@@ -63,7 +70,11 @@ def open_session(section: S3Section) -> Any:
 
 
 def parse_time(text: Any) -> datetime:
-    """Parse common timestamp formats directly, because botocore's parser takes a third of a listing's time."""
+    """Parse a timestamp from an S3 response.
+
+    Common formats are parsed with the standard library, because botocore's parser would account for a third of the time
+    needed to list a bucket.
+    """
     with suppress(ValueError):
         if str(text).endswith("Z"):
             return datetime.fromisoformat(text)
@@ -78,7 +89,8 @@ def _parse_listing_contents(
 ) -> None:
     """Parse the objects in a ListObjectsV2 response, six times faster than botocore does.
 
-    This `before-parse` hook removes the parsed elements from the body. It leaves unexpected responses unchanged.
+    This function is a botocore `before-parse` hook. It removes the parsed elements from the response body, so that
+    botocore does not parse them again. A response with an unexpected format is left unchanged.
     """
     with suppress(ET.ParseError, TypeError, ValueError):
         page = ET.fromstring(response_dict["body"])  # noqa: S314 - botocore does the same; expat limits entities

@@ -1,10 +1,11 @@
 """S3 credentials that are read from files and reloaded when the files change.
 
-The files are checked with stat(2) before each request is signed, so a rotated Secret requires no restart. Kubernetes
-updates all files of a Secret at once by replacing one symbolic link. If that happens during a read, the files are read
-again to avoid mixing old and new values.
+The files are checked with stat(2) before each request is signed, so a Secret can be rotated without restarting etcd-dr.
+Kubernetes updates all files of a Secret at once by replacing one symbolic link. If that happens while the files are
+being read, they are read again to avoid mixing old and new credentials.
 
-A missing or invalid file raises ConfigError at startup. After startup, the last valid credentials remain in use.
+If a file is missing or invalid at startup, ConfigError is raised. If a file disappears or becomes invalid later, the
+last valid credentials remain in use.
 """
 
 from __future__ import annotations
@@ -35,8 +36,10 @@ _Keys = tuple[str, str, str | None]
 
 
 class FileCredentials(Credentials):  # type: ignore[misc]  # botocore has no type annotations
-    """Reloadable credentials that are also the session's only provider, so the environment cannot override the
-    files.
+    """S3 credentials that are reloaded when their files change.
+
+    This object also acts as the botocore session's only credential provider, so that environment variables cannot
+    override the files.
     """
 
     METHOD = CANONICAL_NAME = "etcd-dr-files"
@@ -162,8 +165,8 @@ def _unquote(value: str) -> str:
 def uses_credential_files(section: S3Section) -> bool:
     """Return whether to use the configured credential files.
 
-    The files take precedence unless none of them exists and AWS_ACCESS_KEY_ID is set. This exception lets users run
-    with the operator's configuration outside its pod.
+    The files normally take precedence over environment variables. However, they are ignored if none of them exists and
+    AWS_ACCESS_KEY_ID is set. This lets users run commands with the operator's configuration outside the operator's pod.
     """
     any_file_exists = any(path.exists() for path in section.credential_paths)
     return bool(section.credential_paths) and (any_file_exists or "AWS_ACCESS_KEY_ID" not in os.environ)

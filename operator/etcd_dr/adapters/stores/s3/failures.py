@@ -1,7 +1,7 @@
-"""Translate S3 error responses and botocore exceptions to store errors with hints.
+"""Translate S3 error responses and botocore exceptions to store errors with troubleshooting hints.
 
-A response is classified by its S3 error code, or else by its HTTP status. Hints use the AWS CLI, so that users can
-check the store independently of etcd-dr.
+A response is classified by its S3 error code, or by its HTTP status if the code is not recognized. The hints suggest
+AWS CLI commands, so that users can check the store independently of etcd-dr.
 """
 
 from __future__ import annotations
@@ -44,13 +44,23 @@ from etcd_dr.hints import ShellCommand, hint
 LIBRARY_ERRORS = (ClientError, BotoCoreError, ResponseParserError, HTTPError, HTTPException, OSError, ValueError)
 """Exceptions that a boto3 call can raise. botocore raises ValueError for an invalid endpoint URL."""
 _TLS_NETWORK_MESSAGES = ("EOF occurred", "timed out")
-"""Messages that identify a TLS error as a network failure. Certificate errors have the same exception class."""
+"""Message fragments that show that a TLS error was caused by a network failure.
+
+The message must be checked because certificate errors use the same exception class.
+"""
 _TUNNEL_REJECTED = "Tunnel connection failed: 40"
 _LOCK_KEYWORDS = re.compile(r"object lock|\bworm\b|retention|legal hold|\blocked\b|\bimmutable\b", re.IGNORECASE)
 _RESOURCE_NAMES = re.compile(r"arn:\S+|\w+:\w+|'[^']*'|\"[^\"]*\"|\S*/\S*")
-"""Resource and permission names to ignore when searching for lock keywords, such as `arn:aws:s3:::locked-backups`."""
+"""Matches resource and permission names in an error message.
+
+These names are ignored when deciding whether the error is about an object lock, because a name such as
+`arn:aws:s3:::locked-backups` would cause a false match.
+"""
 _LOCKED_UNTIL = re.compile(r"until (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d))")
-"""Matches the expiry time of a lock. Google Cloud Storage reports it in a separate `Details` element."""
+"""Matches the expiry time of an object lock in an error response.
+
+Google Cloud Storage reports this time in a separate `Details` element.
+"""
 _REGION = re.compile(r"expecting '([a-z0-9-]+)'")
 _MAX_REASON_LENGTH = 300
 CONNECT_ERROR_NAMES = frozenset({EndpointConnectionError.__name__, ProxyConnectionError.__name__})
@@ -412,7 +422,10 @@ _MESSAGE_PATTERNS = (
         "QuotaExceeded",
     ),
 )
-"""Message patterns for errors that have no standard code, each paired with an equivalent code from the table."""
+"""Message patterns that identify errors without a standard S3 error code.
+
+Each pattern is paired with the equivalent code in `ERROR_MAPPINGS`.
+"""
 
 
 def translate_error(error: BaseException, *, section: S3Section, operation: str, key: str, now: datetime) -> StoreError:

@@ -12,7 +12,10 @@ _ARCHIVE_CLASSES = frozenset({"GLACIER", "DEEP_ARCHIVE", "ARCHIVE", "COLDARCHIVE
 
 
 def parse_rule(rule: S3Response, *, object_tags: Mapping[str, str]) -> Iterator[LifecycleAction]:
-    """Yield the actions of a rule that delete or archive the current version of an object with `object_tags`."""
+    """Yield the actions in a lifecycle rule that delete or archive the current version of an object.
+
+    Only actions that apply to objects tagged with `object_tags` are included.
+    """
     rule_filter = rule.get("Filter", {})
     conditions = {**rule_filter, **rule_filter.get("And", {})}
     required_tags = list(conditions.get("Tags", ()))

@@ -1,7 +1,7 @@
-"""Timeout, certificate and proxy handling for botocore's HTTP connections.
+"""Customize the timeouts, certificate checks and proxy selection of botocore's HTTP connections.
 
-botocore has no public hooks for these changes. This is the only module that uses its private attributes, and
-tests/unit/adapters/stores/s3/test_botocore_assumptions.py checks each of them.
+botocore has no public hooks for these customizations. This is the only module that uses botocore's private attributes,
+and tests/unit/adapters/stores/s3/test_botocore_assumptions.py checks each of those attributes.
 """
 
 from __future__ import annotations

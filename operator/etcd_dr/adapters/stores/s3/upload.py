@@ -1,13 +1,14 @@
 """Streaming multipart uploads of objects whose size is not known in advance.
 
-An object becomes visible only when the upload is committed. An object smaller than one part is sent in a single request
-at that point. Abandoned uploads remain in the store until the sweep aborts them.
+An object becomes visible only when the upload is committed. If the object is smaller than one part, it is sent in a
+single request during the commit. Abandoned uploads remain in the store until a later cleanup aborts them.
 
-Some stores support If-None-Match for PutObject, but ignore or reject it for CompleteMultipartUpload. A multipart upload
-therefore always checks for an existing object before it completes.
+A multipart upload always checks for an existing object before it completes, because some stores support If-None-Match
+for PutObject but ignore or reject it for CompleteMultipartUpload.
 
-Memory use is the part being filled, plus either `upload_threads` parts of the initial size or one larger part in
-flight. Buffers are reused, because new memory causes a page fault every 4 KiB.
+An upload keeps in memory the part that is being filled and the parts that are being sent. At any time, it sends either
+up to `upload_threads` parts of the initial size or one larger part. Buffers are reused, because writing to newly
+allocated memory causes a page fault every 4 KiB.
 """
 
 from __future__ import annotations
@@ -43,10 +44,10 @@ _INITIAL_SIZE_PARTS = 5_000
 _PARTS_PER_DOUBLING = 500
 SendPart = Callable[[int, bytearray], S3Parameters]
 _ABORT_GRACE_SECONDS = 0.7
-"""Time to wait for in-flight parts before aborting an upload.
+"""How long to wait for parts that are still being sent before aborting an upload.
 
-A part that arrives after AbortMultipartUpload uses storage until the next sweep, but an unresponsive store must not
-delay shutdown.
+Waiting is useful because a part that arrives after AbortMultipartUpload occupies storage until the next cleanup. The
+wait is short, so that an unresponsive store cannot delay shutdown.
 """
 _ABORT_ATTEMPTS = 2
 _PART_CHECKSUM_FIELD = "ChecksumCRC32C"
@@ -261,10 +262,11 @@ class S3Upload:
         raise first_error or AssertionError("no CompleteMultipartUpload request was sent")
 
     def _was_completed(self, parts: Sequence[S3Parameters], *, error: StoreError) -> bool:
-        """Return whether the upload was completed despite the error, which happens if a response is lost.
+        """Return whether the store completed the upload despite `error`, as can happen if a response is lost.
 
-        The object is identified by its write ID. If the store drops metadata, the size and ETag are compared instead. A
-        multipart ETag is the MD5 digest of the parts' MD5 digests.
+        This method checks whether the stored object has this upload's write ID in its metadata. If the store does not
+        keep metadata, the object's size and ETag are compared with the expected values instead. The expected ETag is
+        the MD5 digest of the parts' MD5 digests.
         """
         if (
             not isinstance(error, ObjectExists | ObjectLocked | StoreUnreachable)

@@ -11,10 +11,10 @@ from etcd_dr.domain.snapshots.hidden import HiddenObject
 
 
 def parse_hidden_objects(pages: Iterable[S3Response]) -> Iterator[HiddenObject]:
-    """Yield the hidden objects in key order.
+    """Yield the objects that are hidden by delete markers, in key order.
 
-    S3 lists the versions of a key newest first, and they can span pages. A delete marker without any version hides
-    nothing.
+    S3 lists the versions of each key newest first, and may split them across several pages. A key that has delete
+    markers but no object versions is skipped.
     """
     newest_versions: dict[str, S3Response] = {}
     markers: defaultdict[str, list[S3Response]] = defaultdict(list)

@@ -1,8 +1,8 @@
-"""Test write access to a bucket without creating an object.
+"""Test write access to a bucket by starting a multipart upload and then aborting it.
 
-A test object cannot be deleted from a bucket with Object Lock, or with credentials that lack s3:DeleteObject. An aborted
-multipart upload leaves no object, version or delete marker. It still requires the same permissions as a snapshot, and
-it carries the same encryption, retention, storage class and tag settings.
+An aborted upload leaves no object, version or delete marker behind. This matters because a test object could not be
+deleted if the bucket has Object Lock or the credentials lack s3:DeleteObject. The test upload requires the same
+permissions as a snapshot upload, and uses the same encryption, retention, storage class and tag settings.
 """
 
 from __future__ import annotations

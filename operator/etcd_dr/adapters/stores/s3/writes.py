@@ -67,7 +67,8 @@ class ConditionalWriteSupport(Enum):
 class S3BucketWriter(S3Bucket):
     """A bucket client that can create objects without overwriting existing ones.
 
-    The probe object is written under `prefix`, because a bucket policy may restrict access to that prefix.
+    To test whether the store supports conditional writes, the client writes a probe object. That object is stored under
+    `prefix`, because a bucket policy may deny access to all other prefixes.
     """
 
     def __init__(
@@ -96,16 +97,21 @@ class S3BucketWriter(S3Bucket):
         return validate_key(key, store=self.url(), allow_empty_segments=self._allow_empty_segments)
 
     def conditional_writes(self) -> ConditionalWriteSupport:
-        """Probe the store's support for conditional writes on first use. A failed probe is not cached."""
+        """Return the store's level of support for conditional writes.
+
+        The first call tests the store and caches the result. If the test raises an error, the next call repeats the
+        test.
+        """
         with self._mutex:
             if self._probe_result is None:
                 self._probe_result = self._probe()
             return self._probe_result
 
     def prepare_conditional_write(self, key: str, *, is_multipart: bool = False) -> S3Parameters:
-        """Return put-if-absent parameters.
+        """Return the request parameters that prevent a write from overwriting an existing object.
 
-        If the store might ignore them, first raise ObjectExists if `key` is in use.
+        If the store might not enforce this condition, this method first checks for an object at `key`, and raises
+        ObjectExists if it finds one.
         """
         support = self.conditional_writes()
         if is_multipart or support is not ConditionalWriteSupport.SUPPORTED:
@@ -192,7 +198,10 @@ class S3BucketWriter(S3Bucket):
         return ConditionalWriteSupport.IGNORED
 
     def _remove_probe(self, key: str, versions: Sequence[str | None]) -> None:
-        """Delete or hide the probe object, ignoring errors."""
+        """Delete the object that was written to test conditional writes, ignoring any store errors.
+
+        If permission to delete a version is denied, the object is hidden with a delete marker instead.
+        """
         for version in versions:
             version_parameters: S3Parameters = {"VersionId": version} if version else {}
             try:
@@ -206,9 +215,10 @@ class S3BucketWriter(S3Bucket):
                 continue
 
     def _put_probe(self, key: str, **condition: Any) -> str | None:
-        """Write the probe object and return its version ID, if any.
+        """Write the object that tests conditional writes, and return its version ID if it has one.
 
-        Encryption is the only object setting that is applied, because a bucket policy may require it.
+        The configured encryption is applied, because a bucket policy may require it. Other object settings, such as
+        retention, are not applied.
         """
         body = b"etcd-dr asks whether this store honours If-None-Match\n"
         encryption = self.encryption_parameters()

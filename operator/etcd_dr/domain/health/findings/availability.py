@@ -203,7 +203,10 @@ def _quorum_evidence(quorum: Quorum) -> dict[str, EvidenceValue]:
 
 
 def _voter_statuses(check: ClusterCheck) -> list[MemberStatus]:
-    """Exclude learners, which never start an election and so keep reporting the last leader indefinitely."""
+    """Return the statuses of the voting members.
+
+    Learners are excluded because they never start an election, so they keep reporting a leader that is gone.
+    """
     return [status for _, status in check.view.statuses if not status.is_learner]
 
 
@@ -306,7 +309,7 @@ def leader_changes(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 def _count_leader_changes(check: ClusterCheck, endpoint: EndpointObservation) -> float:
-    """Return the member's leader changes in the last hour, or 0 if unknown."""
+    """Return the number of leader changes that the member saw in the last hour, or 0 if unknown."""
     oldest = check.oldest_within(endpoint, _HOUR_SECONDS)
     if oldest is None:
         return 0
@@ -385,7 +388,10 @@ def unexpected_id(check: ClusterCheck) -> Iterator[RuleMatch]:
     )
 )
 def foreign_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report endpoints of another cluster, unless the correct cluster is ambiguous."""
+    """Report endpoints that belong to a different etcd cluster.
+
+    Nothing is reported if it is unclear which of the clusters is the intended one.
+    """
     if check.view.cluster_id is None or not check.view.is_certain:
         return
     for endpoint in check.view.foreign:
@@ -576,9 +582,10 @@ def diverged_by_revision(check: ClusterCheck) -> Iterator[RuleMatch]:
 def _have_diverged(left: EndpointObservation, right: EndpointObservation) -> bool:
     """Return whether the revisions of two members show that their data has diverged.
 
-    etcd does not read the revision and the applied index atomically, so they are compared directly only if both members
-    were idle. Otherwise, the members have diverged if one is ahead by more revisions than its extra raft entries can
-    explain.
+    If both members were idle and have the same applied index, their revisions must be equal. This comparison is
+    unreliable for a busy member, because etcd does not read the revision and the applied index atomically. In all other
+    cases, the function therefore checks whether one member is ahead by more revisions than its additional Raft entries
+    could have created.
     """
     left_status = left.latest_status
     right_status = right.latest_status
@@ -602,7 +609,8 @@ def _had_diverged(check: ClusterCheck, pair: set[int]) -> bool:
 def diverged_by_hash(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report members that have different HashKV values at the same revision and compact revision.
 
-    The hashes come from snapshot verification. A health check does not request them, because hashing delays the member.
+    The rule uses the hashes that were collected during snapshot verification. A health check does not request new
+    hashes, because computing them slows the member down.
     """
     if check.snapshots is None:
         return
@@ -626,7 +634,8 @@ def diverged_by_hash(check: ClusterCheck) -> Iterator[RuleMatch]:
             f"the data on {comma_separated(outliers)} differs from the data on the majority of members"
             if outliers
             else (
-                f"the members {comma_separated(hashes)} have different data, and there is no majority to show which copy is "
+                f"the members {comma_separated(hashes)} have different data, and there is no majority to show which "
+                "copy is "
                 "correct"
             ),
             _compare_hashes_hint(check, check.view.reachable[0].endpoint if check.view.reachable else "URL"),

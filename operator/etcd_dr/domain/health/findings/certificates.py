@@ -251,8 +251,8 @@ def file_validity(observation: HostsObservation, node: NodeReport) -> Iterator[R
 def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: HostCertificate) -> str:
     """Return a hint that explains the certificate's purpose, how to renew it and what to restart.
 
-    etcd reloads its certificate files for every incoming and outgoing connection (client/pkg/transport,
-    TLSInfo.baseConfig).
+    etcd itself does not need a restart, because it reloads its certificate files for every incoming and outgoing
+    connection (client/pkg/transport, TLSInfo.baseConfig).
     """
     if certificate.is_authority or certificate.flag not in _PURPOSES:
         return "This is a CA certificate. Plan its renewal, because it affects every certificate that the CA signed."

@@ -68,8 +68,10 @@ def measure_latency(
     *,
     min_samples: float,
 ) -> Latency:
-    """Return the samples since an earlier reading or, if that reading is missing or too recent, since the process
-    started.
+    """Return a member's latency histogram for the period since an earlier health check.
+
+    If there is no usable earlier check, or if it was too recent to provide enough samples, the histogram covers the
+    entire time since etcd started.
     """
     metrics = endpoint.http.metrics.value
     if metrics is None:
@@ -300,7 +302,10 @@ def slow_fsync(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStat
     )
 )
 def slow_commit(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
-    """Report slow backend commits, unless the WAL fsync finding for the same disk is at least as severe."""
+    """Report slow backend commits.
+
+    Nothing is reported if slow WAL fsync calls on the same disk already cause a finding of equal or higher severity.
+    """
     limits = (check.thresholds.commit_advice_seconds, check.thresholds.commit_warning_seconds, float("inf"))
     fsync_rank = max((match.severity.rank for match in _evaluate_fsync(check, endpoint) if match.severity), default=0)
     for match in _evaluate_latency(check, endpoint, "backend commit", limits, lambda metrics: metrics.backend_commit):
@@ -383,8 +388,9 @@ def _evaluate_latency(
 def data_not_mounted(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report a node whose etcd disk is not mounted.
 
-    The hint also restarts etcd, because a running process would keep using the directory hidden under the mount point.
-    It uses `--no-block`, because the systemd unit does not finish starting until the cluster has quorum.
+    The suggested fix includes restarting etcd, because a running process would keep using the directory that the mount
+    hides. The restart command uses `--no-block`, because the systemd unit does not finish starting until the cluster
+    has quorum.
     """
     missing = node.missing_disk
     if missing is None:

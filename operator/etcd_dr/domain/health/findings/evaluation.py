@@ -96,7 +96,10 @@ _STORE_RULES = _find_rules(ClusterCheck, (store,))
 
 
 def finding_codes(*subjects: type) -> dict[str, FindingCode]:
-    """Return the finding codes for the subject types. Without arguments, return all codes, including retired codes."""
+    """Return the finding codes that the rules for the given input types can report.
+
+    If no types are given, all codes are returned, including legacy codes.
+    """
     codes: dict[str, FindingCode] = {}
     for subject in subjects or RULES:
         for rule in RULES[subject]:
@@ -107,10 +110,12 @@ def finding_codes(*subjects: type) -> dict[str, FindingCode]:
 
 
 def evaluate(subject: ClusterCheck | HostsObservation | TalosObservation | UpgradeFacts) -> tuple[Finding, ...]:
-    """Run the rules that apply to `subject` and return their findings, worst first.
+    """Run the rules that apply to `subject` and return their findings, most severe first.
 
-    At equal severity, node findings come before health check findings. Upgrade findings are instead returned in the
-    order in which they must be fixed. If no members are configured, only the store rules run.
+    Among findings of equal severity, those from the node inspection come before those from the health check. Upgrade
+    findings are not sorted by severity, but in the order in which they must be fixed.
+
+    If no etcd members are configured, only the rules for the snapshot store run.
     """
     has_no_members = isinstance(subject, ClusterCheck) and subject.quorum.verdict is QuorumVerdict.NOT_ASKED
     rules = _STORE_RULES if has_no_members else RULES[type(subject)]
@@ -176,7 +181,10 @@ _SUPERSEDED_BY: Mapping[str, Collection[str]] = {
 def with_health_check(
     observation: TalosObservation, check: ClusterCheck, findings: tuple[Finding, ...]
 ) -> TalosObservation:
-    """Add the results of a health check, so that the node inspection does not query etcd again."""
+    """Return a copy of the Talos observation that includes the results of a health check.
+
+    Reusing these results avoids querying etcd a second time.
+    """
     endpoints = {endpoint.endpoint.removeprefix("talos://"): endpoint for endpoint in check.observation.endpoints}
 
     def with_responses(node: TalosReport) -> TalosReport:
@@ -226,7 +234,7 @@ def _node_for_finding(observation: TalosObservation, finding: Finding) -> str:
 
 
 _FATAL_LOG_CAUSES = {cause.name for cause in CAUSES if cause.severity == "critical" or cause.recovery_impact}
-"""The log causes that can make a member unreachable. This excludes warnings about slow disks and clock skew."""
+"""The codes of logged problems that can make a member unreachable, unlike slow disks or clock skew."""
 
 
 def unreachable_members(report: HealthReport) -> Mapping[str, Finding]:
@@ -241,7 +249,11 @@ def unreachable_members(report: HealthReport) -> Mapping[str, Finding]:
 
 
 def with_log_causes(report: HealthReport, observation: HostsObservation | TalosObservation) -> HealthReport:
-    """Add the first cause from each unreachable member's log to its finding, which keeps its code."""
+    """Return a copy of the report that uses the etcd logs to explain why members are unreachable.
+
+    The finding for each unreachable member is extended with the first cause found in that member's log. The finding
+    codes do not change.
+    """
     causes: dict[str | None, Finding] = {}
     for finding in evaluate(observation):
         if finding.code in _FATAL_LOG_CAUSES:

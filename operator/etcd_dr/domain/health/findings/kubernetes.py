@@ -166,7 +166,8 @@ def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     not_ready = [row.id for row in node.pod_statuses.value or () if not _is_ready(row.spec)]
     if not_ready:
         yield RuleMatch(
-            f"{singular_or_plural(len(not_ready), 'a static pod is', 'static pods are')} not ready: {comma_separated(not_ready)}",
+            f"{singular_or_plural(len(not_ready), 'a static pod is', 'static pods are')} not ready: "
+            f"{comma_separated(not_ready)}",
             hint(
                 "Find the ID of the container that exited:",
                 ShellCommand(containers),
@@ -442,7 +443,11 @@ def controller_log_causes(observation: TalosObservation, node: TalosReport) -> I
 
 
 def _active_log_lines(cause: LogCause, observation: TalosObservation, node: TalosReport) -> Sequence[str]:
-    """Evaluate the controller and kubelet logs separately, because a problem may be resolved in only one of them."""
+    """Return the log lines that show that the problem described by `cause` still affects the node.
+
+    The controller log and the kubelet log are evaluated separately, because one may show that the problem is resolved
+    while the other still reports it.
+    """
     read_at = _node_time(observation, node)
     since = (_kubelet_started_at(node) if cause.applies_while_running else None) or _EARLIEST_TIME
     kubernetes = observation.kubernetes.value
@@ -482,7 +487,8 @@ def _node_time(observation: TalosObservation, node: TalosReport) -> datetime:
 def _kubelet_started_at(node: TalosReport) -> datetime | None:
     """Return when the kubelet started, or None if it is not running.
 
-    Health changes also create Running events, so this uses the earliest of the latest consecutive Running events.
+    Talos also records a Running event whenever the service's health changes. If the event history ends with several
+    Running events, the first of them marks the start.
     """
     kubelet = node.service("kubelet")
     if kubelet is None or kubelet.state != "Running":
@@ -492,7 +498,10 @@ def _kubelet_started_at(node: TalosReport) -> datetime | None:
 
 
 def _kubelet_never_started(node: TalosReport) -> bool:
-    """Return whether Talos has not yet tried to start the kubelet. Talos waits until the kubelet spec exists."""
+    """Return True if Talos has never tried to start the kubelet.
+
+    Talos does not start the kubelet until the kubelet spec resource exists.
+    """
     kubelet = node.service("kubelet")
     return node.services.is_known and (kubelet is None or kubelet.state == "Initialized")
 
@@ -603,7 +612,10 @@ def _not_ready_reason(observation: TalosObservation, node: TalosReport) -> str:
     )
 )
 def node_missing(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """Report Talos machines that have no Kubernetes node, unless `kubelet.not_registered` already covers them."""
+    """Report Talos machines that have no Kubernetes Node object.
+
+    Machines that already have a `kubelet.not_registered` finding are skipped.
+    """
     kubernetes = observation.kubernetes.value
     machines = _machine_specs(observation)
     if kubernetes is None or len(kubernetes.nodes) >= len(machines):
@@ -677,7 +689,8 @@ def pending_certificate_requests(observation: TalosObservation) -> Iterator[Rule
         if pending:
             yield RuleMatch(
                 f"{format_count(len(pending), 'certificate signing request')} from "
-                f"{comma_separated(sorted({request.requester for request in pending}))} {singular_or_plural(len(pending), 'is', 'are')} "
+                f"{comma_separated(sorted({request.requester for request in pending}))} "
+                f"{singular_or_plural(len(pending), 'is', 'are')} "
                 "pending approval",
                 _approval_hint(signer),
                 evidence={"signer": signer, "requests": comma_separated(request.name for request in pending[:5])},

@@ -29,7 +29,10 @@ from etcd_dr.hints import ShellCommand, hint
     )
 )
 def clock_skew(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report clock skew. If the members agree with each other, the local clock counts as wrong."""
+    """Report members whose clocks differ from the local clock.
+
+    If all members' clocks agree with each other, the local clock is reported as wrong instead.
+    """
     thresholds = check.thresholds
     commands = hint(ShellCommand("timedatectl"), ShellCommand("chronyc tracking"))
     readings = [

@@ -63,7 +63,11 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     )
 )
 def old_data_directories(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    """Report old data directories only if the current data is intact. Otherwise, they may hold the last copy."""
+    """Report old data directories that earlier recoveries left on the node, and suggest deleting them.
+
+    If the current data directory is incomplete or damaged, nothing is reported, because an old directory may contain
+    the last copy of the data.
+    """
     data = node.data
     if data is not None and data.is_complete and not data.damage and (directories := data.moved_by_recoveries):
         yield RuleMatch(
@@ -142,8 +146,10 @@ def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
 
 
 def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, moved_manifest: str) -> str:
-    """The hint avoids `kubeadm init phase etcd`, which always writes the manifest for the first member of a new
-    cluster.
+    """Return a hint that explains how to restore a missing etcd static pod manifest.
+
+    The hint does not suggest `kubeadm init phase etcd`, because that command always configures the node as the first
+    member of a new cluster.
     """
     path = f"{node.manifests_dir}/etcd.yaml"
     if moved_manifest:
@@ -171,7 +177,10 @@ def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, move
 
 
 def _rejoin_hint(observation: HostsObservation, node: NodeReport) -> str:
-    """Return a hint for rejoining a node that has lost its data. Membership changes require quorum."""
+    """Return a hint that explains how to add a node back to the cluster after it has lost its data.
+
+    The node can rejoin only if the cluster has quorum.
+    """
     quorum_hint = hint(
         "Members cannot be removed or added without quorum. If quorum is lost, recover the cluster first:",
         ShellCommand("etcd-dr recover assess"),
@@ -203,7 +212,11 @@ def _rejoin_hint(observation: HostsObservation, node: NodeReport) -> str:
     )
 )
 def duplicate_manifests(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    """The kubelet loads every file whose name does not start with a dot, regardless of its extension."""
+    """Report static pods that are defined in more than one manifest file.
+
+    Backup copies count as duplicates, because the kubelet loads every file whose name does not start with a dot,
+    regardless of its extension.
+    """
     manifests = node.manifests.value or ()
     for pod, copies in sorted(Counter(manifest.pod for manifest in manifests if manifest.pod).items()):
         if copies > 1:
@@ -290,7 +303,8 @@ def same_identity(observation: HostsObservation) -> Iterator[RuleMatch]:
         if len(nodes) > 1:
             yield RuleMatch(
                 f"{' and '.join(nodes)} have the same {kind}: {value}",
-                f"A manifest or systemd unit was copied between nodes ({comma_separated(nodes)}), but the name and addresses "
+                f"A manifest or systemd unit was copied between nodes ({comma_separated(nodes)}), but the name and "
+                "addresses "
                 "were not updated. Correct --name, --initial-advertise-peer-urls and --advertise-client-urls in the "
                 "copy.",
                 evidence={"nodes": comma_separated(nodes), "value": value},
@@ -412,7 +426,11 @@ def flags(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch
 
 
 def _find_inconsistency(etcd: LaunchConfig) -> str:
-    """etcd validates the bootstrap flags only if it has no data (embed/config.go, PeerURLsMapAndToken)."""
+    """Describe how the member's name or peer URLs conflict with --initial-cluster.
+
+    Returns an empty string if there is no conflict. A conflict can go unnoticed, because etcd validates these flags
+    only when it starts without data (embed/config.go, PeerURLsMapAndToken).
+    """
     members = etcd.initial_members
     if not members:
         return ""
@@ -422,7 +440,8 @@ def _find_inconsistency(etcd: LaunchConfig) -> str:
     advertised_urls = etcd.urls("initial-advertise-peer-urls")
     if advertised_urls and set(listed_urls) != set(advertised_urls):
         return (
-            f"--initial-cluster lists {comma_separated(listed_urls)} for this member, but --initial-advertise-peer-urls is "
+            f"--initial-cluster lists {comma_separated(listed_urls)} for this member, but "
+            "--initial-advertise-peer-urls is "
             f"{comma_separated(advertised_urls)}"
         )
     return ""

@@ -1,7 +1,7 @@
-"""Rules for latent problems in the members' data files, which surface only after a restart or an upgrade.
+"""Rules for problems in the members' data files that have no effect until a restart or an upgrade.
 
-`health` and `doctor` report these problems in addition to `upgrade check`, so that users can fix them early.
-docs/concepts/upgrade-checks.md explains each problem and lists the releases that were tested.
+These problems are reported not only by `upgrade check`, but also by `health` and `doctor`, so that users can fix them
+early. docs/concepts/upgrade-checks.md explains each problem and lists the releases that were tested.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ _UNFINISHED_DOWNGRADE = FindingCode(
 
 
 def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Platform) -> RuleMatch:
-    """Describe an unfinished downgrade to `target`. If the running version is unknown, assume the worst case."""
+    """Return a rule match that describes an unfinished downgrade to the version `target`.
+
+    If the running etcd version is unknown, the downgrade is assumed to prevent members from restarting.
+    """
     if running is None or _prevents_restart(target, running):
         return RuleMatch(
             f"an unfinished downgrade to {target} prevents etcd 3.5 members from restarting",
@@ -74,7 +77,11 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
 
 
 def _prevents_restart(target: str, running: EtcdVersion) -> bool:
-    """etcd 3.5 accepts a downgrade to 3.4 but cannot complete it. A downgrade from 3.6 to 3.5 is supported."""
+    """Return whether an unfinished downgrade to `target` prevents members from restarting.
+
+    This happens on etcd 3.5, which accepts a downgrade to 3.4 but cannot complete it. A downgrade from 3.6 to 3.5 is
+    supported.
+    """
     return running.major_minor < (3, 6) and (parse_minor(target) or (0, 0)) < running.major_minor
 
 
@@ -98,7 +105,11 @@ def unfinished_downgrade_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleM
 
 @rule.cluster(_UNFINISHED_DOWNGRADE)
 def unfinished_downgrade(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Before etcd 3.6, the member status omits the downgrade, so this rule uses the newest snapshot."""
+    """Report an etcd downgrade that was enabled but has not finished.
+
+    Before etcd 3.6, a member's status does not show whether a downgrade is enabled. For those versions, the rule reads
+    the downgrade target from the newest snapshot.
+    """
     running = check.view.lowest_version
     newest = check.snapshots.newest if check.snapshots is not None else None
     target = next((status.downgrade_to for _, status in check.view.statuses if status.downgrade_to), None)
@@ -111,9 +122,9 @@ def unfinished_downgrade(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 @rule.hosts(_UNFINISHED_DOWNGRADE)
 def unfinished_downgrade_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
-    """Report an unfinished downgrade from the database files, for etcd versions before 3.6.
+    """Report an unfinished downgrade that is recorded in the nodes' database files, on etcd before 3.6.
 
-    All members store the same record, so only the first affected node is reported.
+    All members store the same downgrade record, so only the first affected node is reported.
     """
     if any(finding.code == _UNFINISHED_DOWNGRADE.name for finding in observation.health):
         return
@@ -140,9 +151,10 @@ def unfinished_downgrade_on_nodes(observation: HostsObservation) -> Iterator[Rul
     )
 )
 def outdated_storage_version(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report a storage version that is older than the version that all members run.
+    """Report a storage version that is older than the etcd version that all members run.
 
-    etcd normally updates it within seconds after the last member is upgraded (server/etcdserver, monitorVersions).
+    etcd normally updates the storage version within seconds after the last member is upgraded (server/etcdserver,
+    monitorVersions).
     """
     version_pairs = set()
     for endpoint, status in check.view.statuses:
@@ -242,8 +254,9 @@ def stale_records_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]
 def stale_records_in_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report incorrect member records in the cluster's newest snapshot.
 
-    Records of removed members are ignored if every member has repaired its database since the snapshot. Stale learner
-    records need a second restart, so they are reported until a newer snapshot shows the repair.
+    Some etcd releases delete the records of removed members at startup. If every member has restarted with such a
+    release since the snapshot was taken, those records are not reported. Outdated learner records are corrected only
+    after a second restart, so they are reported until a newer snapshot shows that they are correct.
     """
     newest = check.snapshots.newest if check.snapshots else None
     if newest is None or not is_from_cluster(check, newest):
@@ -260,7 +273,11 @@ def stale_records_in_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 def is_from_cluster(check: ClusterCheck, snapshot: Manifest) -> bool:
-    """Talos does not report a cluster ID, so its snapshots are matched by their members."""
+    """Return whether the snapshot was taken from the cluster that is being checked.
+
+    The cluster IDs are normally compared. For Talos snapshots, the member IDs are compared instead, because Talos does
+    not report a cluster ID.
+    """
     if snapshot.source.kind == "talos":
         return check.has_members_of(snapshot)
     return check.view.cluster_id is not None and snapshot.source.cluster_id == format_etcd_id(check.view.cluster_id)
@@ -363,7 +380,8 @@ def v2_requests_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     )
 
     summary = (
-        f"etcd {upgrade.target} would crash at startup because the WAL of {comma_separated(fatal_requests)} contains v2 API "
+        f"etcd {upgrade.target} would crash at startup because the WAL of {comma_separated(fatal_requests)} contains "
+        "v2 API "
         f"requests, such as {first}"
     )
     if first.method == "QGET":

@@ -115,10 +115,12 @@ def never_started(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 def _start_or_remove_hint(check: ClusterCheck, member: Member) -> str:
-    """Return a hint for a member that was added but never started. Removing the member requires quorum.
+    """Return a hint for starting or removing a member that was added but never started.
 
-    Members must join one at a time. A joining member queries its peers' versions without a timeout before it serves
-    peer requests, so two members that start together deadlock (server/etcdserver/cluster_util.go,
+    The member can be removed only if the cluster has quorum.
+
+    New members must be started one at a time, because two members that start together deadlock. Each waits indefinitely
+    for the other to answer a version query before it serves any peer requests (server/etcdserver/cluster_util.go,
     getDowngradeEnabledFromRemotePeers).
     """
     start = f"Start the member at {comma_separated(member.peer_urls)} with --initial-cluster-state=existing."
@@ -398,7 +400,8 @@ def uninspected_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
     yield RuleMatch(
         (
             f"{len(uninspected)} of {format_count(len(observation.membership), 'member')} "
-            f"{singular_or_plural(len(uninspected), 'runs on a node that was', 'run on nodes that were')} not inspected: "
+            f"{singular_or_plural(len(uninspected), 'runs on a node that was', 'run on nodes that were')} not "
+            "inspected: "
         )
         + comma_separated(map(_format_member, uninspected)),
         hint(
@@ -528,7 +531,8 @@ def talos_learner(observation: TalosObservation) -> Iterator[RuleMatch]:
 def host_address_changed(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report a node whose advertised peer URLs differ from the URLs registered in the cluster.
 
-    etcd reads the flag only at bootstrap, so the mismatch is harmless as long as the peers can reach the member.
+    etcd reads --initial-advertise-peer-urls only at bootstrap, so the mismatch is harmless as long as the peers can
+    reach the member.
     """
     member = observation.member_of(node)
     advertised_urls = node.etcd.urls("initial-advertise-peer-urls") if node.etcd is not None else ()
@@ -584,5 +588,8 @@ def talos_address_changed(observation: TalosObservation, node: TalosReport) -> I
 
 
 def _format_member(member: Member) -> str:
-    """Include the ID, because removal requires it and the name may be empty after a reboot."""
+    """Format a member as `NAME (ID)`.
+
+    The ID is included because it is needed to remove the member, and because the name may be empty after a reboot.
+    """
     return f"{member.name or 'unnamed'} ({format_etcd_id(member.id)})"

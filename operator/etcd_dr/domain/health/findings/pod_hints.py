@@ -1,8 +1,10 @@
-"""Adapt member and node findings to a StatefulSet by replacing the shell commands in their hints with kubectl.
+"""Adapts member and node findings for etcd clusters that run as a StatefulSet.
 
-The etcd image has no shell, so files are inspected from a utility pod. Findings about ownership, permissions and mounts
-are dropped, because they would describe that pod or settings that the kubelet manages (`fsGroup`, Secrets). A finding
-that etcd is down is dropped if a pod finding already explains the cause.
+The shell commands in hints are replaced with kubectl commands.
+
+The etcd image has no shell, so files are inspected from a utility pod. Findings about file ownership, permissions and
+mounts are dropped, because they would describe either the utility pod or settings that the kubelet manages (`fsGroup`,
+Secrets). A finding that etcd is down is also dropped if a finding about its pod already explains the cause.
 """
 
 from __future__ import annotations

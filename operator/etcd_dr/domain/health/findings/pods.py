@@ -411,10 +411,11 @@ def _is_crash_looping(container: Document) -> bool:
 
 
 def _diagnose_lost_node(report: StatefulSetReport, pod: Document, *, now: datetime) -> RuleMatch | None:
-    """Return a match if the pod is stuck in Terminating or its node has stopped reporting, or None otherwise.
+    """Return a match if the pod is stuck in Terminating or its node is unresponsive, or None otherwise.
 
-    `deletionTimestamp` is the end of the grace period. If a node stops reporting, the node controller sets the pod's
-    Ready condition to False but leaves ContainersReady unchanged.
+    A stuck pod is recognized by its `deletionTimestamp`, which marks the end of the grace period. An unresponsive node
+    is recognized by the pod's conditions, because the node controller sets Ready to False but leaves ContainersReady
+    unchanged.
     """
     name = pod["metadata"]["name"]
     node = pod["spec"].get("nodeName")
@@ -422,7 +423,10 @@ def _diagnose_lost_node(report: StatefulSetReport, pod: Document, *, now: dateti
     is_terminating = "deletionTimestamp" in pod["metadata"]
     is_marked_not_ready = (conditions.get("Ready"), conditions.get("ContainersReady")) == ("False", "True")
     if node and is_terminating and now - _metadata_time(pod, "deletionTimestamp") > _TERMINATION_MARGIN:
-        summary = f"the pod is stuck in Terminating (grace period expired {format_time_ago(_metadata_time(pod, 'deletionTimestamp'), now=now)})"
+        summary = (
+            "the pod is stuck in Terminating (grace period expired "
+            f"{format_time_ago(_metadata_time(pod, 'deletionTimestamp'), now=now)})"
+        )
     elif node and is_marked_not_ready and not is_terminating and not pod["spec"].get("readinessGates"):
         summary = "the pod is marked as not ready"
     else:
@@ -518,7 +522,8 @@ def reclaim_delete(observation: StatefulSetObservation, _: StatefulSet) -> Itera
         if volume["spec"].get("persistentVolumeReclaimPolicy") != "Retain"
     ]:
         yield RuleMatch(
-            f"the reclaim policy is Delete for {len(names)} of {format_count(len(volumes), 'volume')}, so deleting a PVC "
+            f"the reclaim policy is Delete for {len(names)} of {format_count(len(volumes), 'volume')}, so deleting a "
+            "PVC "
             "also deletes its volume",
             hint("Set the reclaim policy to Retain:", ShellCommand(_retain_volumes_command(*names))),
             evidence={"volumes": comma_separated(names)},

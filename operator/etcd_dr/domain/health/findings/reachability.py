@@ -282,7 +282,10 @@ def _response_times(*results: ProbeResult[Any]) -> list[float]:
     )
 )
 def not_ready(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
-    """Skip this rule without quorum, because a single `quorum.*` finding then covers all members."""
+    """Report a member that fails its own health or readiness check.
+
+    If the cluster has no quorum, nothing is reported, because a single `quorum.*` finding already covers all members.
+    """
     health = endpoint.http.health.value
     ready = endpoint.http.ready.value
     failed = ready.failed if ready and not ready.is_passed else ()
@@ -330,8 +333,10 @@ def access_denied(_: ClusterCheck, endpoint: EndpointObservation, __: MemberStat
     )
 )
 def metrics_unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """etcd may serve metrics at another address, often only on localhost (`--listen-client-http-urls`,
-    `--listen-metrics-urls`).
+    """Report that some checks were skipped because a member's /metrics endpoint could not be read.
+
+    etcd may serve metrics at an address other than its client URL, often only on localhost
+    (`--listen-client-http-urls`, `--listen-metrics-urls`).
     """
     without_metrics = [endpoint for endpoint, _ in check.view.statuses if endpoint.http.metrics.failure]
     if without_metrics:
@@ -407,8 +412,10 @@ def peer_disconnected(check: ClusterCheck, endpoint: EndpointObservation, _: Mem
     )
 )
 def peer_slow(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report slow links, grouped by the member with the most slow peers, because each link is measured from both
-    ends.
+    """Report slow network links between members.
+
+    Each link is measured from both ends. To avoid duplicate findings, a slow link is reported only for whichever of its
+    two members has more slow links.
     """
     links = [link for endpoint in check.view.reachable for link in _find_slow_links(check, endpoint)]
     while links:
@@ -443,8 +450,11 @@ class _SlowLink(NamedTuple):
 
 
 def _find_slow_links(check: ClusterCheck, endpoint: EndpointObservation) -> Iterator[_SlowLink]:
-    """Use the median shortly after startup. etcd measures each link only twice a minute, so one outlier would determine
-    the 99th percentile.
+    """Yield the links from this member to its peers whose round-trip time exceeds the threshold.
+
+    The 99th percentile is normally compared with the threshold. Shortly after etcd starts, the median is used instead.
+    etcd measures each link only twice a minute, and with so few samples a single outlier would determine the 99th
+    percentile.
     """
     metrics = endpoint.http.metrics.value
     thresholds = check.thresholds
@@ -499,7 +509,10 @@ def applied_lag(check: ClusterCheck, endpoint: EndpointObservation, status: Memb
     )
 )
 def revision_lag(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report lagging members. If most members lag behind the leader, report the leader once instead."""
+    """Report members that lag behind the leader.
+
+    If most members are lagging, a single finding is reported for the leader instead.
+    """
     newest, newest_status = max(check.view.statuses, key=lambda pair: pair[1].revision, default=(None, None))
     if newest is None or newest_status is None:
         return
@@ -508,7 +521,8 @@ def revision_lag(check: ClusterCheck) -> Iterator[RuleMatch]:
     if newest_status.is_leader and len(lagging) > 1 and len(lagging) > len(lags) // 2:
         names = comma_separated(check.view.label_of(endpoint) for _, endpoint, _ in lagging)
         yield RuleMatch(
-            f"followers {names} are up to {format_count(max(lag for lag, *_ in lagging), 'revision')} behind the leader",
+            f"followers {names} are up to {format_count(max(lag for lag, *_ in lagging), 'revision')} behind the "
+            "leader",
             hint(
                 "Either the leader replicates too slowly, or the followers joined recently and are catching up. "
                 "Wait for them to catch up, and check the leader's log:",
@@ -549,7 +563,8 @@ def proposals_failing(check: ClusterCheck, endpoint: EndpointObservation, _: Mem
     failed = increase(metrics.proposals_failed, before.proposals_failed) or 0.0
     if failed >= check.thresholds.failed_proposals:
         yield RuleMatch(
-            f"{format_count(round(failed), 'raft proposal')} failed within {format_count(round(window / 60), 'minute')}",
+            f"{format_count(round(failed), 'raft proposal')} failed within "
+            f"{format_count(round(window / 60), 'minute')}",
             hint(
                 "Check the log for leader elections and quorum loss during that period:",
                 ShellCommand(check.commands.process_status_commands(endpoint.endpoint)),
@@ -589,7 +604,8 @@ def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterato
         return
     if node.is_reachable and failure.code != NodeDenied.code:
         yield RuleMatch(
-            f"the node stopped responding{f' during the check of {node.failed_section}' if node.failed_section else ''}: "
+            "the node stopped "
+            f"responding{f' during the check of {node.failed_section}' if node.failed_section else ''}: "
             f"{failure.message}",
             hint(
                 "The usual cause is a stalled disk or a hung container runtime. Check the node for blocked processes:",

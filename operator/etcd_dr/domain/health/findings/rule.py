@@ -132,7 +132,8 @@ def _store_calls(subject: ClusterCheck | ControlPlaneObservation) -> Iterator[tu
 def _statefulset_result(subject: ClusterCheck | HostsObservation) -> ProbeResult[StatefulSetReport]:
     """Return the result of the StatefulSet query.
 
-    If `doctor` also ran a health check, the result is omitted, because that check already evaluated the StatefulSet.
+    If `doctor` also ran a health check, the function returns `NOT_PROBED` for the node observation, because the health
+    check has already evaluated the StatefulSet.
     """
     if isinstance(subject, ClusterCheck):
         return subject.pods

@@ -1,11 +1,13 @@
-"""Rules for the etcd process, its ports and its log, and for the kubelet and container runtime that run it.
+"""Rules for the etcd process, its ports and its log, and for the kubelet and the container runtime.
 
 On Talos, etcd is a system service and does not depend on the kubelet.
 
-The recognized log messages are defined in domain/health/log_causes.py. Lines from before etcd's last start are ignored
-unless etcd is crash looping, because the log may then have been read before the current attempt failed. Old errors can
-remain at the end of a quiet log for days. They are filtered by age, using the node's clock, and are ignored if the
-members' current responses show that the problem is resolved.
+The recognized log messages are defined in domain/health/log_causes.py. Lines from before etcd's last start are normally
+ignored. If etcd is crash looping, they are included, because the log may have been read before the current attempt
+failed.
+
+If etcd logs very little, an old error can remain at the end of the log for days. An error is therefore ignored if it is
+too old according to the node's clock, or if the members' current responses show that the problem is resolved.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ _CRASH_LOOP_ATTEMPTS = 2
 _NEVER_VOTES = "member.never_votes"
 """This finding supersedes `log.learner`, because it also explains that the learner cannot be promoted."""
 MAX_LINE_LENGTH = 600
-"""The limit is generous because client-go prints the full URL before the error."""
+"""The maximum length of a log line. It is high because client-go prints the full URL before the error."""
 
 
 def describe_log_cause(cause: LogCause, lines: Sequence[str], next_step: str, *, summary: str = "") -> RuleMatch:
@@ -79,7 +81,7 @@ def _find_causes(
 
 
 def _resolved_causes(alarms: Collection[Alarm] | None, member: Member | None) -> set[str]:
-    """Return the log causes that no longer apply according to the current alarms and member list.
+    """Return the codes of logged problems that the current alarms and member list show to be resolved.
 
     `alarms` is None if the alarms could not be listed.
     """
@@ -371,9 +373,9 @@ _STAGE_PHRASES = (
 
 
 def _preparation_stage(observation: TalosObservation, node: TalosReport) -> tuple[_PreparationStage, str]:
-    """Return the etcd service's preparation stage and the log line that shows it.
+    """Return how far Talos has progressed in preparing the etcd service, and the log line that shows it.
 
-    Lines about the kubelet image, which Talos pulls at the same time, are ignored.
+    Talos pulls the kubelet image at the same time as the etcd image, so log lines about the kubelet image are ignored.
     """
     _, start_marker, rest = (node.machined_log.value or "").rpartition(_PREPARATION_MARKER)
     log: Sequence[str] = rest.splitlines()
@@ -553,7 +555,10 @@ def service_unhealthy(observation: TalosObservation, node: TalosReport) -> Itera
 
 
 def _last_error(log: Sequence[str], read_at: datetime) -> str:
-    """Return etcd's last logged error, ignoring old errors because they are unrelated to the crash."""
+    """Return the last error message in etcd's log, or an empty string if there is no recent error.
+
+    Errors that were logged long before the last line are ignored, because they did not cause etcd to exit.
+    """
     last_logged_at = last_log_time(log, read_at=read_at)
     log = lines_since(log, last_logged_at - _LAST_ERROR_WINDOW, read_at=read_at) if last_logged_at is not None else log
     lines = [line for line in log if '"level":"fatal"' in line or '"level":"error"' in line]
@@ -621,9 +626,9 @@ def service_waiting(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatc
     ),
 )
 def stuck_preparing(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    """Report an etcd service that cannot pull its image or is stuck in the Preparing state.
+    """Report a Talos etcd service that cannot pull its image or is stuck in the Preparing state.
 
-    A bootstrap resets the service's event history, so its earlier states are unknown.
+    The rule cannot see the service's states from before a bootstrap, because bootstrapping clears the event history.
     """
     service = node.service("etcd")
     stage, line = _preparation_stage(observation, node)
@@ -686,7 +691,8 @@ def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[Rul
         return
     learner = next((member for member in observation.membership if member.is_learner), None)
     yield RuleMatch(
-        f"etcd has not joined the cluster: {(service.latest_event.message if service.latest_event else '') or service.state}",
+        "etcd has not joined the cluster: "
+        f"{(service.latest_event.message if service.latest_event else '') or service.state}",
         hint(
             "Members join one at a time, and another member is still a learner. Wait until it is promoted, then "
             "check again:",

@@ -391,9 +391,11 @@ def store_unreachable(check: ClusterCheck) -> Iterator[RuleMatch]:
 def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report a cluster that has lost data since a snapshot was taken.
 
-    The rule compares revisions, which normally never decrease. Neither a later snapshot of the remaining data nor a new
-    cluster ID clears the finding. The rule is skipped without quorum, because an unreachable member may have the
-    missing data. It is also skipped if a revision is 0, which means that the Talos API did not report it.
+    Revisions normally never decrease, so a cluster whose revision is lower than that of a snapshot has lost data. The
+    finding remains even if another snapshot is taken or the cluster gets a new ID.
+
+    The rule is skipped if the cluster has no quorum, because an unreachable member may have the missing data. It is
+    also skipped if a revision is 0, which means that the Talos API did not report it.
     """
     facts = check.snapshots
     statuses = [status for _, status in check.view.statuses]
@@ -622,7 +624,8 @@ def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatc
                 "frequent schedule in schedule.cron or increase objectives.rpo."
             )
         yield RuleMatch(
-            f"the snapshot schedule allows up to {format_duration_over_limit(rpo.max_scheduled_loss, rpo.objective)} of data "
+            f"the snapshot schedule allows up to {format_duration_over_limit(rpo.max_scheduled_loss, rpo.objective)} "
+            "of data "
             f"loss even if every snapshot succeeds (RPO: {format_prose_duration(rpo.objective)})",
             hint(f"{advice} For details, run:", ShellCommand("etcd-dr objectives")),
             evidence={
@@ -645,7 +648,8 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     if history is None or history.budget_left is None or history.budget_left > 0 or not history.missed:
         return
     yield RuleMatch(
-        f"the RPO was missed for a total of {format_prose_duration(history.missed)} since {history.since:%Y-%m-%d}, which "
+        f"the RPO was missed for a total of {format_prose_duration(history.missed)} since {history.since:%Y-%m-%d}, "
+        "which "
         f"exhausts the error budget of {format_prose_duration(history.allowed)}",
         hint(
             "Show the RPO history and the longest gap:",

@@ -41,7 +41,8 @@ def skipped_minor_version(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     if len(upgrade.minors) > 1:
         first = format_minor(upgrade.minors[0])
         yield RuleMatch(
-            f"upgrading etcd from {upgrade.running_label} to {upgrade.target} skips {comma_separated(map(format_minor, upgrade.minors[:-1]))}; "
+            f"upgrading etcd from {upgrade.running_label} to {upgrade.target} skips "
+            f"{comma_separated(map(format_minor, upgrade.minors[:-1]))}; "
             "this path is untested, and a rollback can go back only one minor version at a time",
             hint(
                 f"Upgrade to the latest {first} release first. To check that upgrade, run:",
@@ -115,7 +116,8 @@ def cluster_unhealthy(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     # Removed members that remain in a database are counted as voters, which would make the tolerance too low.
     elif quorum.voters is not None and quorum.tolerance == 0 and not upgrade.removed_ids:
         yield RuleMatch(
-            f"the cluster has {format_count(quorum.voters, 'voting member')} and loses quorum while a member restarts for "
+            f"the cluster has {format_count(quorum.voters, 'voting member')} and loses quorum while a member restarts "
+            "for "
             "the upgrade",
             hint(
                 "Expect an outage until the member has restarted. To avoid the outage, run three members. List the "
@@ -133,9 +135,10 @@ _REQUIRED_RELEASES = {(3, 6): EtcdVersion(3, 5, 32), (3, 7): EtcdVersion(3, 6, 1
 Source: etcd-io/website, content/en/docs, upgrade_3_6 and upgrade_3_7.
 """
 _FIRST_FIXED_RELEASES = {(3, 6): EtcdVersion(3, 5, 26)}
-"""The first release that automatically repairs the known upgrade blockers, if it is older than the required release.
+"""For each target version, the first etcd release that automatically repairs the known upgrade blockers.
 
-etcd 3.5.32 only adds an `etcdutl check v2store` that also reads the WAL.
+A release is listed only if it is older than the one that etcd's upgrade guide requires. The guide for 3.6 requires
+3.5.32, but the only relevant change in that release is that `etcdutl check v2store` also reads the WAL.
 """
 
 
@@ -268,7 +271,8 @@ def unsupported_settings(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
             f"etcd {upgrade.target} does not support {setting.text} and will fail to start"
             if setting.prevents_startup
             else f"etcd {upgrade.target} does not support {setting.text} and will silently ignore it",
-            f"{_replacement_advice(setting, running=upgrade.running)}. The setting is in {upgrade.platform.settings_location}.",
+            f"{_replacement_advice(setting, running=upgrade.running)}. The setting is in "
+            f"{upgrade.platform.settings_location}.",
             evidence={"members": comma_separated(members), "written_as": setting.source.value},
             about=setting.name,
             severity=Severity.CRITICAL if setting.prevents_startup else Severity.WARNING,
