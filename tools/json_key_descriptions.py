@@ -155,7 +155,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "phases": "phases overlap, so their durations can add up to more than the total",
     },
     "snapshot show": {
-        "manifest": "the manifest as it is [stored](stored-records.md); the same applies to `proofs` and `pin`",
+        "manifest": "the public fields of the [stored manifest](stored-records.md); the same applies to `proofs` and `pin`",
         "caution": "same as in `snapshot list`",
         "moment": "the specified point in time between two snapshots, if any",
         "moment.revision": "null if a time was specified instead of a revision",

@@ -48,7 +48,7 @@ def recovery_ports(rig: SnapshotRig, connector: GrpcEtcdConnector, plane: Contro
         etcd=connector,
         control_plane=plane,
         journal=MirroredJournal(DirectoryJournal(root), StoreJournal(rig.archive), rig.context),
-        work_places=LocalWorkDirectories(root),
+        workspaces=LocalWorkDirectories(root),
         pause=CancellablePause(rig.cancellation),
         limits=RecoveryLimits(call_deadline=CALL_SECONDS, poll_interval_seconds=0.1),
     )

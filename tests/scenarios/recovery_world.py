@@ -272,7 +272,7 @@ class RecoveryWorld(World):
             etcd=self.admins,
             control_plane=self.plane,
             journal=here if without_store else MirroredJournal(here, StoreJournal(self.archive), self.context),
-            work_places=LocalWorkDirectories(root),
+            workspaces=LocalWorkDirectories(root),
             pause=self._pause,
             kubernetes=self.kubernetes.open,
             without_store=without_store,

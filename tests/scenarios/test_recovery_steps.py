@@ -236,7 +236,7 @@ def work(world: RecoveryWorld) -> Iterator[RecoveryExecution]:
     world.start_members()
     ports = world.recovery_ports()
     plan = world.restore_plan().model_copy(update={"expected": None})  # it changes a living cluster
-    with ports.work_places.acquire(plan.recovery_id) as place:
+    with ports.workspaces.acquire(plan.recovery_id) as place:
         yield RecoveryExecution(plan, ports, place, JournalRecorder(plan, ports.journal, ports.context, by=ALICE))
 
 

@@ -107,7 +107,7 @@ class TalosWorld(World):
             talos=self.fleet,
             pause=self._pause,
             journal=DirectoryJournal(self.directory / "state"),
-            work_places=LocalWorkDirectories(self.directory / "state"),
+            workspaces=LocalWorkDirectories(self.directory / "state"),
             without_store=True,
             limits=RecoveryLimits(poll_interval_seconds=self.look_every, reboot_deadline=60.0),
         )
@@ -164,7 +164,7 @@ class TalosWorld(World):
     @contextmanager
     def work(self) -> Iterator[RecoveryExecution]:
         ports = self.recovery
-        with ports.work_places.acquire(self.plan.recovery_id) as place:
+        with ports.workspaces.acquire(self.plan.recovery_id) as place:
             yield RecoveryExecution(
                 self.plan, ports, place, JournalRecorder(self.plan, ports.journal, ports.context, by=ALICE)
             )

@@ -36,7 +36,7 @@ DIRECTORY = """
 from types import SimpleNamespace
 from etcd_dr.config.stores import parse_store_url
 from etcd_dr.wiring import open_store
-parts = dict.fromkeys(('clock', 'tokens', 'events', 'cancellation', 'is_awaited'))
+parts = dict.fromkeys(('clock', 'tokens', 'events', 'cancellation', 'fail_fast'))
 open_store(parse_store_url('/nowhere'), SimpleNamespace(**parts), None)
 """
 PLAIN_MEMBER = """

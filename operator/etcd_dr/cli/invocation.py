@@ -280,7 +280,7 @@ class Invocation:
         *,
         with_events: bool = True,
         suppressed_events: Collection[str] = (),
-        is_awaited: bool = True,
+        fail_fast: bool = True,
     ) -> Context:
         """Create the context in which this command's workflows run.
 
@@ -290,7 +290,7 @@ class Invocation:
         individual events in `suppressed_events`. Both arguments are ignored if the user specified --log-level.
 
         By default, requests fail quickly if the store is unreachable from the start. Commands that save a snapshot pass
-        `is_awaited=False` to keep retrying, so that a brief outage does not cause the snapshot to be lost.
+        `fail_fast=False` to keep retrying, so that a brief outage does not cause the snapshot to be lost.
         """
         from etcd_dr.adapters.context import (
             CancellationSwitch,
@@ -321,7 +321,7 @@ class Invocation:
             events=events,
             progress=create_progress(Screen(self.stderr), monotonic=clock.monotonic, is_quiet=self.options.quiet),
             cancellation=cancellation or CancellationSwitch(),
-            fail_fast=is_awaited,
+            fail_fast=fail_fast,
         )
 
     @property
@@ -335,7 +335,7 @@ class Invocation:
 
         config = self.config()
         log = config.log if config is not None else LogSection()
-        context = self.context(cancellation, is_awaited=False)
+        context = self.context(cancellation, fail_fast=False)
         level = self.options.log_level or log.level
         log_format = "text" if self.prefers_text_logs else log.format
         events = EventLog(self.stderr, level=level, format=log_format, clock=context.clock)

@@ -161,7 +161,7 @@ def check(invocation: Invocation, options: UpgradeCheckCommand) -> int:
         )
     timeout = _parse_timeout_seconds("20s" if options.timeout is None else options.timeout, maximum=3600, example="2m")
     with cancel_on_signals() as cancellation, ExitStack() as stack:
-        context = invocation.context(cancellation, with_events=False, is_awaited=not options.keep)
+        context = invocation.context(cancellation, with_events=False, fail_fast=not options.keep)
         started_at = context.clock.monotonic()
         if options.from_ is not None:
             survey = survey_file(

@@ -56,7 +56,7 @@ def open_store(
             tokens=context.tokens,
             events=context.events,
             cancellation=context.cancellation,
-            is_awaited=context.fail_fast,
+            fail_fast=context.fail_fast,
             allow_empty_segments=allow_empty_segments,
         )
     else:

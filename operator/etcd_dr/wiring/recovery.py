@@ -241,7 +241,7 @@ def recovery_ports(
         journal=recovery_journal(
             journal_store, layout, context, state_dir=state_dir, read_only=False, trust_unsigned=trust_unsigned
         ),
-        work_places=LocalWorkDirectories(recoveries_dir(state_dir, layout.cluster)),
+        workspaces=LocalWorkDirectories(recoveries_dir(state_dir, layout.cluster)),
         control_plane=control_plane,
         talos=tools.fleet if on_talos else None,
         kubernetes=api_server,

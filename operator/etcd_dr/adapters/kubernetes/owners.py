@@ -403,13 +403,13 @@ def _detect_bitnami_script(
         state = OwnerState.PAUSED
     if pods:
         pause.extend(disarm(pods))
-    why_unknown = (
+    unknown_reason = (
         f"these pods are still running with their original settings: {', '.join(pods)}"
         if pods
         else "no pod is currently running with this setting"
     )
     yield OwningController(
-        setting.name, setting.title, setting.harm, state, (*pause,), (rolling_update_command(report),), why_unknown
+        setting.name, setting.title, setting.harm, state, (*pause,), (rolling_update_command(report),), unknown_reason
     )
 
 

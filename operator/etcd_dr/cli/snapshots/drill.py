@@ -52,7 +52,9 @@ SnapshotDrill = tuple[Snapshot, Verification]
 def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
     from etcd_dr.workflows.snapshots.drill import drill_restore  # Loads numpy.
 
-    selector = parse_choice(options.meant, default=default_selector(options.trust_unsigned, fallback="latest-verified"))
+    selector = parse_choice(
+        options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
+    )
     with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
         target = access.target
         ports = ConfiguredToolset(

@@ -72,7 +72,9 @@ def fetch(invocation: Invocation, options: SnapshotFetchCommand) -> None:
             "no destination was specified",
             next_step="Specify --to FILE, --companions DIRECTORY, or both. See `etcd-dr snapshot fetch --help`.",
         )
-    selector = parse_choice(options.meant, default=default_selector(options.trust_unsigned, fallback="latest-verified"))
+    selector = parse_choice(
+        options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
+    )
     files: FileSink = AtomicFileSink()
     is_piped = options.to in _STANDARD_OUTPUT
     if is_piped:

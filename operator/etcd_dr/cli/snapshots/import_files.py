@@ -46,7 +46,7 @@ def import_(invocation: Invocation, options: SnapshotImportCommand) -> int:
     labels = parse_labels(options.label)
     with (
         cancel_on_signals() as cancellation,
-        open_cluster(invocation, invocation.context(cancellation, is_awaited=False)) as access,
+        open_cluster(invocation, invocation.context(cancellation, fail_fast=False)) as access,
     ):
         labels = {**access.target.labels, **labels}
         request = ImportRequest(whoami(), taken_at=taken_at, platform=options.platform, labels=labels)

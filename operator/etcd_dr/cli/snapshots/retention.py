@@ -66,7 +66,7 @@ from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
 
 
 def pin(invocation: Invocation, options: SnapshotPinCommand) -> None:
-    selector = parse_choice(options.meant)
+    selector = parse_choice(options.selection)
     with open_cluster(invocation) as access:
         catalog = read_catalog(access.archive, with_verifications=False)
         snapshot = resolve_snapshot(invocation, catalog, selector, uses_content=False)
@@ -81,7 +81,7 @@ def pin(invocation: Invocation, options: SnapshotPinCommand) -> None:
 
 
 def unpin(invocation: Invocation, options: SnapshotUnpinCommand) -> None:
-    selector = parse_choice(options.meant)
+    selector = parse_choice(options.selection)
     with open_cluster(invocation) as access:
         catalog = read_catalog(access.archive, with_verifications=False)
         snapshot = resolve_snapshot(invocation, catalog, selector, uses_content=False)
@@ -215,17 +215,17 @@ def _decision_row(decision: RetentionDecision, spared_because: str | None, now: 
 
 def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
     if options.broken:
-        snapshot_id = _parse_full_id(options.meant)
+        snapshot_id = _parse_full_id(options.selection)
         with open_cluster(invocation, invocation.context(with_events=False)) as access:
             _delete_broken(invocation, access, snapshot_id, options)
         return
-    selector = parse_choice(options.meant)
+    selector = parse_choice(options.selection)
     with open_cluster(invocation, invocation.context(with_events=False)) as access:
         archive = access.archive
         now = access.context.clock.now()
         catalog = read_catalog(archive)
-        if options.meant.snapshot is not None and options.meant.snapshot in catalog.lost_ids:
-            _acknowledge_missing(invocation, access, SnapshotId.parse(options.meant.snapshot), options)
+        if options.selection.snapshot is not None and options.selection.snapshot in catalog.lost_ids:
+            _acknowledge_missing(invocation, access, SnapshotId.parse(options.selection.snapshot), options)
             return
         snapshot = resolve_snapshot(invocation, catalog, selector, uses_content=False)
         freed_bytes = snapshot.stored_bytes

@@ -88,7 +88,7 @@ def save(invocation: Invocation, options: SnapshotSaveCommand) -> int:
         _save_disaster_copy(invocation, options.file, node=options.endpoint, labels=labels, overwrite=options.overwrite)
         return 0
     with cancel_on_signals() as cancellation:
-        context = invocation.context(cancellation, suppressed_events=_EVENTS_SHOWN_IN_RESULT, is_awaited=False)
+        context = invocation.context(cancellation, suppressed_events=_EVENTS_SHOWN_IN_RESULT, fail_fast=False)
         with _open_destination(
             invocation, context, options.file, overwrite=options.overwrite, by_members=True
         ) as destination:
@@ -155,7 +155,7 @@ def _save_disaster_copy(
     from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
 
     with cancel_on_signals() as cancellation:
-        context = invocation.context(cancellation, is_awaited=False)
+        context = invocation.context(cancellation, fail_fast=False)
         with _open_destination(invocation, context, file, overwrite=overwrite) as destination:
             access = destination.access
             target = access.target

@@ -66,7 +66,7 @@ def _restore_point_document(restore_point: RestorePoint) -> ShownRestorePointDoc
 
 
 def show(invocation: Invocation, options: SnapshotShowCommand) -> None:
-    selector = parse_choice(options.meant, default="latest")
+    selector = parse_choice(options.selection, default="latest")
     with open_cluster(invocation) as access:
         catalog = read_catalog(access.archive)
         restore_point = resolve_restore_point(invocation, access, catalog, selector, uses_content=False)

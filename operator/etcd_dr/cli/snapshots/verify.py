@@ -43,14 +43,14 @@ from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 
 
 def verify(invocation: Invocation, options: SnapshotVerifyCommand) -> int:
-    if options.everything and options.meant.format_args():
+    if options.everything and options.selection.format_args():
         raise UsageError(
             "--all cannot be combined with a specific snapshot", next_step="Specify either --all or one snapshot."
         )
-    argument = options.meant.snapshot
+    argument = options.selection.snapshot
     if argument is not None and (os.sep in argument or Path(argument).is_file()):
         return _report_inspection(invocation, examine_file(invocation, Path(argument), full=True))
-    selector = parse_choice(options.meant, default="latest")
+    selector = parse_choice(options.selection, default="latest")
     try:
         invocation.target_for_files()  # Prints the notes about the etcd connection.
     except MemberUnreachable as error:  # DNS discovery failed, but the store can still be verified.

@@ -133,7 +133,7 @@ class RecoveryPorts:
     etcd: AdminConnector | None
     pause: Pause
     journal: JournalStore
-    work_places: Workspaces
+    workspaces: Workspaces
     control_plane: ControlPlane | None = None
     talos: TalosFleet | None = None
     kubernetes: Callable[[ApiAccess], ApiServer] | None = None

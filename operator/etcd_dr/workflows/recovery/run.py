@@ -234,13 +234,13 @@ def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError
 def _open_run(
     plan: Plan, ports: RecoveryPorts, *, by: str, on_entry: OnEntry, take_over: bool = False, is_new: bool = False
 ) -> Iterator[_RecoveryRun]:
-    with ports.work_places.acquire(plan.recovery_id) as workspace:
+    with ports.workspaces.acquire(plan.recovery_id) as workspace:
         lock = None
         if ports.shared_archive is not None:
             requested_lock = RecoveryLock(
                 recovery_id=plan.recovery_id,
                 by=by,
-                place=ports.work_places.location,
+                place=ports.workspaces.location,
                 since=ports.context.clock.now(),
                 plan_digest=str(plan.digest),
             )
@@ -404,7 +404,7 @@ class _RecoveryRun:
         return is_aborted and self.execution.facts_of("fetch-survivor") is not None
 
     def origin_facts(self) -> StepFacts:
-        facts: StepFacts = {"place": self.execution.ports.work_places.location}
+        facts: StepFacts = {"place": self.execution.ports.workspaces.location}
         if self.lock is not None and self.lock.taken_from is not None:
             facts["taken_over_from"] = self.lock.taken_from.by
         return facts

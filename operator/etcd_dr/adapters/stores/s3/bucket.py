@@ -202,7 +202,7 @@ def checksum_parameters(body: bytes | bytearray, algorithm: str) -> S3Parameters
 class S3Bucket:
     """A thread-safe client for one S3 bucket.
 
-    Set `is_awaited` for interactive commands, which should fail quickly if the endpoint address is wrong.
+    Set `fail_fast` for interactive commands, which should fail quickly if the endpoint address is wrong.
     """
 
     def __init__(
@@ -212,7 +212,7 @@ class S3Bucket:
         clock: Clock,
         events: EventSink | None = None,
         cancellation: Cancellation | None = None,
-        is_awaited: bool = False,
+        fail_fast: bool = False,
         pause: Pause | None = None,
     ) -> None:
         self.section = section
@@ -227,7 +227,7 @@ class S3Bucket:
         self._clock = clock
         self._cancellation = cancellation or CancellationSwitch()
         self._pause = pause or CancellablePause(self._cancellation)
-        self._should_fail_fast = is_awaited
+        self._should_fail_fast = fail_fast
         self._is_known_to_exist = False
         self._is_in_outage = False
         self.call_policy = RetryPolicy.for_calls(section)

@@ -81,11 +81,11 @@ class S3BucketWriter(S3Bucket):
         allow_empty_segments: bool = False,
         events: EventSink | None = None,
         cancellation: Cancellation | None = None,
-        is_awaited: bool = False,
+        fail_fast: bool = False,
         pause: Pause | None = None,
     ) -> None:
         super().__init__(
-            section, clock=clock, events=events, cancellation=cancellation, is_awaited=is_awaited, pause=pause
+            section, clock=clock, events=events, cancellation=cancellation, fail_fast=fail_fast, pause=pause
         )
         self._tokens = tokens
         self._allow_empty_segments = allow_empty_segments

@@ -20,7 +20,7 @@ To add a rule:
 2. Make sure that `_RULE_MODULES` lists the module under the rule's subject. For an upgrade rule, add the rule to
    `upgrades.ORDERED_RULES` instead.
 3. Add a test case in tests/unit/domain/health/findings, or in tests/unit/domain/upgrades for an upgrade rule.
-4. Run `python -m tools.findings_page` to regenerate docs/reference/findings.md. `doctor --explain` picks up the new
+4. Run `make pages` to regenerate the reference pages. `doctor --explain` picks up the new
    codes automatically.
 
 To recognize another message in the etcd log, add it to the table in domain/health/log_causes.py instead. Never rename a

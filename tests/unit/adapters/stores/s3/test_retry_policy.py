@@ -97,13 +97,13 @@ def test_list_of_a_dead_store_ends_within_half_a_minute(bucket: ServedBucket) ->
     assert bucket.events.of("store.waits")[0].fields["store"] == "s3://backups/"
 
 
-@pytest.mark.parametrize(("is_awaited", "least", "most"), [(True, 2, 4), (False, 25, 30)])
+@pytest.mark.parametrize(("fail_fast", "least", "most"), [(True, 2, 4), (False, 25, 30)])
 def test_port_that_refuses_is_told_soon_to_a_person(
-    bucket: ServedBucket, is_awaited: bool, least: int, most: int
+    bucket: ServedBucket, fail_fast: bool, least: int, most: int
 ) -> None:
     """A mistyped port is no outage. What saves a snapshot waits all the same: the store may be starting."""
     with closed_port() as port:
-        store = bucket.open(is_awaited=is_awaited, endpoint=f"http://127.0.0.1:{port}")
+        store = bucket.open(fail_fast=fail_fast, endpoint=f"http://127.0.0.1:{port}")
 
         took = seconds_until_given_up(bucket, lambda: list(store.list("v1/")), saying=f":{port}: Connection refused")
 
@@ -112,7 +112,7 @@ def test_port_that_refuses_is_told_soon_to_a_person(
 
 def test_store_that_was_met_is_waited_for(bucket: ServedBucket) -> None:
     """When it refuses afterwards it is being restarted."""
-    store = bucket.open(is_awaited=True)
+    store = bucket.open(fail_fast=True)
     list(store.list("v1/"))
 
     bucket.stop()
