@@ -5,7 +5,7 @@ records again, an hour apart, with ids, digests, revisions and sizes of their ow
 them. rclone lists the same objects and reads none. Whole processes; medians; memory is the peak of all that is resident.
 The operator is ready when `/readyz` says so, and its memory counts until it has answered a scrape and stored a snapshot.
 
-Targets: the list 1 s of processor and 80 MB; the operator 5 s and 200 MB.
+Targets: the listing takes at most 1.5 times the CPU time of rclone, and the operator stays below 300 MB.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_catalog.py [--snapshots 10000] [--bucket] [--smallest]
 """

@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.index import IndexBlock, IndexEntry
+from etcd_dr.domain.snapshots.index import IndexBlock, IndexedRecords, IndexEntry
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
@@ -287,3 +287,28 @@ def test_manifest_that_is_not_strict_json_is_read_from_the_store(world: Indexed,
     catalog, manifests_read = world.read()
     assert len(catalog.snapshots) == 30
     assert manifests_read == 9
+
+
+@pytest.mark.parametrize("command", ["snapshot list", "snapshot list -o json", "readiness", "objectives"])
+def test_commands_do_not_parse_the_records_of_old_snapshots(world: Indexed, tmp_path, monkeypatch, command) -> None:
+    """Parsing every manifest would take seconds in a large store."""
+    world.commit(60)
+    cli = CommandLine(tmp_path)
+    root = Path(cli.store)
+    for key in world.store.keys:
+        (root / key).parent.mkdir(parents=True, exist_ok=True)
+        (root / key).write_bytes(world.store.body(key))
+    cli.environment["ETCD_DR_STORE"] = str(root / "backups")
+    cli("snapshot", "pin", "latest")
+    assert (root / world.layout.index).exists()
+    parsed_rows = set()
+    load = IndexedRecords.load
+
+    def record_load(records):
+        parsed_rows.add(records.row)
+        return load(records)
+
+    monkeypatch.setattr(IndexedRecords, "load", record_load)
+
+    assert cli(*command.split()).out
+    assert len(parsed_rows) < 10
