@@ -29,7 +29,7 @@ _PROJECT = Path(__file__).resolve().parents[1]
 class ToolSelection:
     """The programs to download.
 
-    `suites` lists the Debian suites that provide etcd, and `programs` lists the other programs from Debian.
+    `suites` lists the Debian suites to fetch etcd from, and `programs` lists other Debian programs.
     """
 
     suites: tuple[str, ...]

@@ -1,19 +1,19 @@
 """Build the self-contained release archive: `python -m tools.archive DIST`.
 
-The archive runs on a node that has no Python and no network access:
+The archive works on nodes without Python or network access:
 
     etcd-dr-0.1.0/bin/etcd-dr           the command, with a copy named kubectl-etcd_dr
                   etcd/etcd-3.6/...     the etcd binaries, in one directory per minor version
                   python/               an interpreter with all libraries and the manual
                   README
 
-The interpreter is a copy of `$PYTHON`, or of the running interpreter. As for the container image,
-deploy/image/python-tree.sh installs the libraries. Unlike a PyInstaller bundle, this plain directory tree can be
-inspected and repaired, and it keeps package metadata in the standard location. The build is reproducible with the same
-interpreter at the same path.
+The interpreter is a copy of `$PYTHON`, or of the running interpreter. Libraries are installed by
+deploy/image/python-tree.sh. Unlike a PyInstaller bundle, this plain directory tree can be inspected and repaired, and
+it keeps package metadata in the standard location. The build is reproducible given the same interpreter at the same
+path.
 
-The only runtime dependency is glibc. The required version is read from the binaries, and `--glibc` sets an upper limit.
-conda-forge's Python has the lowest requirement (see docs/development/releasing.md).
+The only runtime dependency is glibc. The required version is read from the binaries and must not exceed `--glibc`.
+conda-forge's Python supports the oldest glibc (see docs/development/releasing.md).
 """
 
 from __future__ import annotations

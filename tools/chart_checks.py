@@ -45,11 +45,10 @@ _HEADER = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ValueFormat:
-    """The validation rules for one format of configuration value, such as a duration.
+    """The validation rules for a type of configuration value, such as a duration.
 
-    - `special_cases` maps patterns that match common mistakes to messages that override `message`.
-    - `separator` is a pattern that splits a string into values. The text in its capture group belongs to the next
-      value.
+    - `special_cases` maps regexes for common mistakes to error messages, which override `message`.
+    - `separator` is a regex that splits a string into values. Any captured text is kept as part of the next value.
     - `multiple_of` requires a duration to be a multiple of this number of seconds.
     - `is_secret` omits the value from error messages, because the user may have entered a secret by mistake.
     """
@@ -155,9 +154,9 @@ def _intervals() -> list[dict[str, Any]]:
 
 
 def _gaps() -> dict[str, float]:
-    """Return the shortest interval, in seconds, between the runs of each common schedule.
+    """Map common cron expressions to their shortest interval between runs, in seconds.
 
-    The result is keyed by cron expression. In these expressions, 0 represents any fixed minute or hour.
+    A 0 in an expression stands for any fixed minute or hour.
     """
     common = ["* * * * *", "0 * * * *", "0 0 * * *", "0 0 * * 0", "0 0 1 * *"]
     common += [f"*/{minutes} * * * *" for minutes in range(1, 60)] + [f"0 */{hours} * * *" for hours in range(1, 24)]
@@ -171,10 +170,10 @@ _BECH32_GENERATORS = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3
 
 
 def _checksum_tables() -> dict[str, Any]:
-    """Return the lookup tables with which the chart verifies the Bech32 checksum (BIP 173) of an age key.
+    """Return the lookup tables that the chart uses to verify an age key's Bech32 checksum (BIP 173).
 
     All values use the Bech32 alphabet. `begin` is the checksum state after the prefix `age`. `xor` contains the XOR of
-    each pair of characters. `feedback` contains the value to mix in for each character that is shifted out.
+    each pair of characters. `feedback` maps each shifted-out character to the value to XOR into the state.
     """
 
     def encode_state(state: int) -> str:
@@ -390,7 +389,7 @@ def _when(condition: Mapping[str, str], requirement: Mapping[str, str], message:
 def _weighted_sum(
     section: type[Section], weights: Mapping[str, int], message: str, *, may_be_zero: bool = True
 ) -> dict[str, Any]:
-    """Return a constraint that a weighted sum of duration fields must not be negative."""
+    """Return a constraint requiring a non-negative weighted sum of duration fields."""
     defaults = {name: section.model_fields[name].default.total_seconds() for name in weights}
     return {"times": dict(weights), "usual": defaults, "may_be_zero": may_be_zero, "mistake": message}
 
@@ -578,10 +577,9 @@ def _serialize_format(value_format: ValueFormat) -> dict[str, Any]:
 def _rules(
     section: type[Section], formats: Mapping[str, ValueFormat], overrides: Mapping[str, Any] = _FORMAT_OVERRIDES
 ) -> dict[str, Any]:
-    """Return the validation rules for a configuration section and its nested sections.
+    """Return the validation rules for a configuration section and its subsections.
 
-    The rules consist of the format name of each field and the constraints between fields. If a field is a list, its
-    rules apply to each entry.
+    The rules cover field formats and cross-field constraints. For a list field, they apply to each entry.
     """
     section_rules: dict[str, Any] = {}
     for name, field in section.model_fields.items():

@@ -198,10 +198,10 @@ _THRESHOLDS = sorted(field.name for field in fields(Thresholds))
 def sections_with_defaults(
     values: Mapping[str, Any], schema: Mapping[str, Any] = VALUES, prefix: str = ""
 ) -> Iterator[tuple[str, Any]]:
-    """Yield the path and the default value of each section of the chart's values, parent sections first.
+    """Yield the path and default value of each section in the chart's values, parents first.
 
-    For free-form mappings and lists, an empty value is yielded instead of the default, so that users can clear the
-    default by setting it to null. `resources` is skipped because it is allowed to be unset.
+    Free-form mappings and lists yield an empty value, so that users can clear their defaults with null. `resources` is
+    skipped because it is optional.
     """
     for name, value in values.items():
         nested = schema["properties"].get(name, {})

@@ -1,7 +1,7 @@
 """Check references to the project's own files and headings: `python -m tools.check_links`.
 
-The strict build of the site checks only the links inside docs/. This check also covers the other Markdown files, links
-to the repository on GitHub, and paths such as docs/outage.md in source code, charts and deployment files.
+The documentation build checks only the links in docs/. This script also covers other Markdown files, links to the
+GitHub repository, and paths such as docs/outage.md in source code, charts and deployment files.
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ def find(environ: Mapping[str, str]) -> Path | None:
 def find_control_plane_dirs(environ: Mapping[str, str]) -> Iterator[Path]:
     """Yield the directories that contain both kube-apiserver and kube-controller-manager, in search order.
 
-    Compressed binaries are unpacked only if the iteration reaches them.
+    Compressed binaries are unpacked lazily.
     """
     assets = environ.get("KUBEBUILDER_ASSETS")
     for directory in (Path(assets) if assets else None, shared_cache(environ) / "envtest"):

@@ -115,7 +115,7 @@ def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], 
 
 
 def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], etcd: Sequence[Path]) -> Path:
-    """Build an archive for tests that has the layout of a release and contains the code from this checkout."""
+    """Build a release-style test archive from the current checkout."""
     python = _cached_layers(environ) / "python"
     [packages] = python.glob("lib/python3*/site-packages")
     package = f"python/{packages.relative_to(python)}/etcd_dr"
@@ -188,7 +188,7 @@ def _build_base_layer(scratch: Path) -> Path:
 
 
 def read_config(arguments: Mapping[str, str]) -> dict[str, object]:
-    """Return the image configuration that the last stage of the Dockerfile defines, with Docker's key names."""
+    """Return the image configuration from the Dockerfile's final stage, in Docker's format."""
     stage = (_PROJECT / "deploy" / "Dockerfile").read_text().rpartition("\nFROM ")[2].replace("\\\n", " ")
     expanded = re.sub(r"\$\{(\w+)\}", lambda name: arguments.get(name[1], ""), stage)
     instructions = dict(re.findall(r"^([A-Z]+) +(.*)", expanded, re.MULTILINE))

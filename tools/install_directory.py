@@ -27,7 +27,7 @@ def shared_cache(environ: Mapping[str, str]) -> Path:
 
 
 class InstallDirectory:
-    """A directory of downloaded or built programs, with a record of the source of each entry."""
+    """A directory of downloaded or built programs that tracks where each program came from."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -58,15 +58,15 @@ class InstallDirectory:
 
     @contextlib.contextmanager
     def staging_directory(self) -> Iterator[Path]:
-        """Provide a temporary directory on the same filesystem, so that its files can be installed by renaming."""
+        """Yield a temporary directory on the target filesystem, so files can be renamed into place."""
         with tempfile.TemporaryDirectory(prefix=".partial-", dir=self.root) as scratch:
             yield Path(scratch)
 
     def put_etcd(self, source: str, *, scratch: Path, find: Callable[[str], Path | None]) -> Path:
-        """Install the etcd programs that `find` locates into the directory `etcd-<version>`, and return its path.
+        """Install the etcd binaries returned by `find` in `etcd-<version>`, and return that directory.
 
-        The version is read from the etcd binary. Missing client programs are skipped, because etcdutl does not exist
-        before etcd 3.5. If the directory already exists, it is not replaced.
+        The version is read from the etcd binary. Missing client binaries are skipped, because etcdutl was added in etcd
+        3.5. An existing directory is not replaced.
         """
         programs = {name: path for name in ETCD_PROGRAMS if (path := find(name)) is not None}
         if "etcd" not in programs:
@@ -109,7 +109,7 @@ class InstallDirectory:
     def put_library(self, library: Path) -> Path:
         """Copy a shared library into `lib/`, replacing any existing version.
 
-        If `library` is a symlink, the target file is copied and is given the name of the symlink.
+        If `library` is a symlink, its target is copied under the symlink's name.
         """
         entry = self.root / "lib" / library.name
         entry.parent.mkdir(exist_ok=True)

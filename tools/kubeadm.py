@@ -45,7 +45,7 @@ def find(environ: Mapping[str, str]) -> KubeadmAssets | None:
 
 
 def build(environ: Mapping[str, str]) -> KubeadmAssets:
-    """Build the missing node files while holding the cache lock. Existing entries are assumed to be complete."""
+    """Build any missing test node assets under the cache lock. Cached assets are assumed to be complete."""
     cache = _cache(environ)
     with cache.lock():
         programs = cache.installed_from(f"kubernetes-{kubernetes_programs.MINOR}")

@@ -1,4 +1,4 @@
-"""Installs MinIO from conda-forge, for the tests of object versions, Object Lock and lifecycle rules."""
+"""Installs MinIO from conda-forge for the versioning, Object Lock and lifecycle tests."""
 
 from __future__ import annotations
 

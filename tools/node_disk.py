@@ -2,7 +2,7 @@
 
 The packages come from the host's Debian mirror, and their signatures are checked. The control-plane images are
 preloaded into containerd, which saves each node several seconds and hundreds of megabytes. Nodes download nothing and
-do not affect the host. The registry in the image names does not exist.
+do not affect the host. The image names use a placeholder registry.
 """
 
 from __future__ import annotations

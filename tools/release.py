@@ -94,10 +94,7 @@ gh release create v{release.version} --target {release.commit} --title {release.
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """A release's version and commit, and the registry to which its image and chart are published.
-
-    An example of a registry is ghcr.io/etcd-dr.
-    """
+    """A release's version, commit and target registry (such as ghcr.io/etcd-dr)."""
 
     version: str
     commit: str

@@ -1,6 +1,6 @@
-"""Create a relocatable copy of a Python interpreter, including the shared libraries that it needs.
+"""Create a relocatable copy of a Python interpreter and its shared libraries.
 
-conda-forge's Python finds its libraries relative to the executable, and works with glibc releases since 2012. Other
+conda-forge's Python finds its libraries relative to the executable, and works with any glibc from 2012 or later. Other
 builds use absolute paths, which are rewritten with patchelf. Tests, headers, static libraries, tkinter and IDLE are
 omitted.
 """
@@ -34,8 +34,8 @@ _RELATIVE_RPATH = "$ORIGIN/../lib"
 def copy_python(python: str, root: Path, *, packages: Path) -> None:
     """Copy the interpreter to `root/bin/python3` and its libraries to `root/lib`, and compile the bytecode.
 
-    `packages` is moved into the copy as its site-packages directory. Raises ToolError if `python` cannot be run, or if
-    patchelf is required but missing.
+    `packages` is moved to the new site-packages directory. Raises ToolError if `python` cannot be run, or if patchelf
+    is required but missing.
     """
     original = Path(run(python, "-c", "import os, sys; print(os.path.realpath(sys.executable))").strip())
     prefix, stdlib, site = map(Path, json.loads(run(original, "-I", "-c", _PRINT_PATHS_SCRIPT)))

@@ -324,7 +324,7 @@ class Command(click.Command):
             formatter.write_text(f"Run '{ctx.find_root().info_name} --help' for global options, such as --store.")
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list of subcommands to the help. This does nothing unless a subclass overrides it."""
+        """List the subcommands in the help text. The default implementation does nothing."""
 
     def format_examples(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the examples section of the help. Commands are not wrapped, so that users can paste them."""

@@ -140,7 +140,7 @@ class SnapshotAmbiguous(SnapshotNotFound):
 
 
 class RevisionAmbiguous(SnapshotAmbiguous):
-    """The revision exists in two histories, because the cluster was restored without a revision bump."""
+    """The revision number was used twice, because the cluster was restored without a revision bump."""
 
     code = "revision.ambiguous"
 
@@ -154,9 +154,9 @@ class RevisionAmbiguous(SnapshotAmbiguous):
         self.repeat("etcd-dr snapshot fetch --to FILE")
 
     def repeat(self, command: str) -> None:
-        """Set the hint to suggest `command` once for each matching restore point.
+        """Set a hint that shows how to run `command` for each matching restore point.
 
-        `command` must not already specify a restore point.
+        `command` must not specify a restore point.
         """
         self.next_step = (
             "This revision occurs more than once in the cluster's history. Select one of the following restore points."
@@ -200,7 +200,7 @@ class ManifestVersionUnknown(ManifestInvalid):
 
 
 class ProofFailed(EtcdDrError):
-    """A verification ran and failed."""
+    """A verification check failed."""
 
     code = "proof.failed"
     exit_status = 1
@@ -262,7 +262,7 @@ class AccessDenied(EtcdError):
 
 
 class TlsRefused(EtcdError):
-    """The TLS handshake failed. The CA is wrong, a certificate is expired or unsuitable, or one side does not use TLS."""
+    """The TLS handshake failed due to a CA mismatch, an expired or invalid certificate, or a non-TLS peer."""
 
     code = "etcd.tls"
     exit_status = 77
@@ -275,7 +275,7 @@ class RevisionUnavailable(EtcdError):
 
 
 class StreamBroken(EtcdError):
-    """A snapshot stream was truncated, exceeded its size or had a wrong checksum. No snapshot was saved."""
+    """A snapshot stream was truncated, was too long or failed its checksum. No snapshot was saved."""
 
     code = "etcd.stream_broken"
     exit_status = 65
@@ -437,7 +437,7 @@ class ResourceConflict(KubernetesError):
 
 
 class ResourceInvalid(KubernetesError):
-    """The API server rejected the object because of its schema or an admission rule."""
+    """The object failed the API server's schema validation or admission control."""
 
     code = "kubernetes.invalid"
     exit_status = 65
@@ -471,7 +471,7 @@ class PlanStale(RecoveryError):
 
 
 class NothingPossible(RecoveryError):
-    """No recovery method is possible with the available information. The message gives the reason for each."""
+    """No recovery method is possible with the available information. The message lists the reasons."""
 
     code = "recovery.nothing_possible"
     exit_status = 69
@@ -510,7 +510,7 @@ class RecoveryLocked(RecoveryError):
 
 
 class OwnerActive(RecoveryError):
-    """An operator, GitOps tool or startup script that would undo the recovery of a StatefulSet is not paused."""
+    """An operator, GitOps tool or startup script is not paused and would undo the StatefulSet's recovery."""
 
     code = "recovery.owner_active"
     exit_status = 75
@@ -539,7 +539,7 @@ class NotificationFailed(EtcdDrError):
 
 
 class NotificationRefused(EtcdDrError):
-    """A receiver rejected the notification because its URL, token or format is wrong."""
+    """A receiver rejected the notification due to an invalid URL, token or format."""
 
     code = "notification.refused"
     exit_status = 77

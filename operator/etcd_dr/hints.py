@@ -1,11 +1,11 @@
-"""Functions that build and parse hints, which are advice for the user made of sentences and shell commands.
+"""Functions that build and parse hints. A hint is user-facing advice with optional shell commands.
 
 Build a hint with `hint`, and split it into its parts with `hint_parts`:
 
     hint("Grant s3:PutObject on this prefix, then check the store:", ShellCommand("etcd-dr config check"))
 
 Hints are plain strings because they are stored in journals, custom resources and JSON output. Each part is on a
-separate line. Commands are indented by two spaces, and are recognized only by that indentation.
+separate line. A two-space indent marks a line as a command.
 """
 
 from __future__ import annotations

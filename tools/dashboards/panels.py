@@ -1,7 +1,7 @@
-"""Declarative descriptions of Grafana panels, and their conversion to JSON.
+"""Declarative Grafana panel definitions and their conversion to JSON.
 
-The JSON is written in full, so that a diff of the generated files shows every visible change. In all dashboards, green
-means healthy, orange means that attention is needed, red means that action is required, and blue is informational.
+All settings are explicit in the JSON, so that every visible change shows up in a diff. In all dashboards, green means
+healthy, orange means that attention is needed, red means that action is required, and blue is informational.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Panel:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A heading that groups the following panels of a dashboard."""
+    """A dashboard heading that groups the panels below it."""
 
     title: str
 

@@ -37,9 +37,9 @@ def increase(metric: str, by: str, **labels: str) -> str:
 
 
 def age(metric: str) -> str:
-    """Return a query for the number of seconds that have elapsed since the time in a timestamp metric.
+    """Return a query for the age of a timestamp metric, in seconds.
 
-    The query has no result if the timestamp is 0.
+    The query returns no data if the timestamp is 0.
     """
     return f"time() - ({max_by(metric)} > 0)"
 

@@ -1,6 +1,6 @@
-"""Collection of companion files (control-plane files saved with a snapshot) from this machine and from nodes.
+"""Collects companion files (control-plane files saved with a snapshot) from this machine and from nodes.
 
-An unreadable file is reported as missing, with the reason, and the remaining files are still collected.
+An unreadable file is reported as missing, along with the reason, and does not stop the collection.
 """
 
 from __future__ import annotations

@@ -67,12 +67,12 @@ def diagnose_connection(
 ) -> ConnectionDiagnosis | None:
     """Open a test connection to find out why gRPC cannot connect. Return None if no problem is found.
 
-    This test is needed because client libraries report only vague errors such as "socket closed". It also reads from
-    the connection, because a suspended process still accepts connections, and a TLS 1.3 server rejects a client
-    certificate only after the handshake.
+    Client libraries report only vague errors such as "socket closed". The test also waits for a response, because a
+    suspended process still accepts connections, and a TLS 1.3 server rejects a client certificate only after the
+    handshake.
 
-    `name` overrides the hostname expected in the server certificate. `seconds` is the timeout for each step. The
-    function sends only an HTTP/2 preface or an HTTP request line, and never raises network errors.
+    `name` overrides the hostname expected in the server certificate. `seconds` is the timeout for each network
+    operation. The function sends only an HTTP/2 preface or an HTTP request line, and never raises network errors.
     """
     dial = partial(Endpoint("", host, port, context is not None, tunnel=tunnel).dial, seconds)
     try:

@@ -64,12 +64,12 @@ class Tunnel(Protocol):
 
     @property
     def failure(self) -> EtcdError | None:
-        """The error that explains why connections close or hang, or None if the member is reachable."""
+        """The cause of dropped or stalled connections, or None if the member is reachable."""
 
     def slow_open_error(self, seconds: float) -> EtcdError | None:
-        """Return an error if a timeout was caused by the tunnel opening slowly, or None if it was not.
+        """Return an error if slow tunnel setup caused a timeout, or None otherwise.
 
-        The tunnel is considered the cause if opening it used up most of the timeout, which is given in `seconds`.
+        Setup is considered slow if it consumed most of the timeout (`seconds`).
         """
 
 
@@ -100,7 +100,7 @@ class Endpoint:
 
     @property
     def failure(self) -> EtcdError | None:
-        """The tunnel's error, if any. It takes precedence over other explanations of a failed connection."""
+        """The tunnel error, if any. It takes precedence over other connection errors."""
         return self.tunnel.failure if self.tunnel is not None else None
 
 
@@ -176,9 +176,8 @@ class TlsMaterial:
 def read_tls_material(section: EtcdSection) -> TlsMaterial:
     """Read the configured CA file, client certificate and key. Raises ConfigError if any is unusable.
 
-    If no CA file is configured, the system CA bundle is used instead of gRPC's built-in bundle, which matches etcdctl.
-    A client certificate that appears to have expired is still used, because the member checks the expiration time
-    against its own clock.
+    As in etcdctl, the default is the system CA bundle, not the one built into gRPC. A client certificate that appears
+    to have expired is still used, because the member checks expiration against its own clock.
     """
     if section.cacert is None:
         ca_pem = _read_system_ca_bundle()
@@ -240,9 +239,9 @@ def read_password(path: Path) -> str:
 
 
 def create_verifying_context(material: TlsMaterial, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
-    """Create a TLS context that verifies the server as gRPC does.
+    """Create a TLS context with gRPC's server verification rules.
 
-    An intermediate CA in the CA file is a trust anchor, and the common name is not treated as a hostname.
+    Intermediate CAs in the CA file are trust anchors, and hostname verification ignores the common name.
     """
     if material.skips_verification:
         return create_unverified_context(material, protocols=protocols)

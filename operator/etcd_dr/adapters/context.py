@@ -197,7 +197,7 @@ class NoEvents:
 
 
 class FilteredEventSink:
-    """An `EventSink` wrapper that drops events whose information is already in the command's output."""
+    """An `EventSink` wrapper that drops events that would duplicate the command's output."""
 
     def __init__(self, events: EventSink, *, suppressed_events: frozenset[str]) -> None:
         self._events = events

@@ -41,9 +41,9 @@ class _NotifyingFileSink:
 
 @contextmanager
 def copy_while_writing(files: FileSink, copies: Sequence[Path]) -> Iterator[FileSink]:
-    """Yield a `FileSink` that copies a single file to each path in `copies` while the file is written.
+    """Yield a `FileSink` that mirrors a file to each path in `copies` as it is written.
 
-    The copying runs in background threads and stops when the context exits.
+    Background threads copy the data until the `with` block ends.
     """
     stop = Event()
     with ThreadPoolExecutor(max(1, len(copies)), thread_name_prefix="copy") as pool:

@@ -220,8 +220,8 @@ class JoinSettings:
 class EtcdSettings:
     """The arguments (without the program name), environment and configuration file of an etcd process.
 
-    If etcd may actually run with different settings, for example because a wrapper script starts it, `uncertainty`
-    gives the reason. `config` is None if etcd does not use --config-file or the file has not been read.
+    If set, `uncertainty` explains why the actual settings may differ, for example because of a wrapper script. `config`
+    is None if etcd does not use --config-file or the file has not been read.
     """
 
     arguments: Sequence[str]
@@ -260,7 +260,7 @@ class EtcdSettings:
 
     @property
     def ignored(self) -> tuple[str, ...]:
-        """Descriptions of the flags and variables that --config-file overrides with a different value."""
+        """Descriptions of the flags and environment variables overridden by --config-file."""
         if self._file_settings is None:
             return ()
         descriptions = []
@@ -349,9 +349,9 @@ class EtcdSettings:
         return self.uncertainty
 
     def _locate_force_flag(self, files: Mapping[str, str]) -> tuple[str, str]:
-        """Return a description of where --force-new-cluster is set, and the path of the file that sets it.
+        """Find where --force-new-cluster is set, and return a description and the file path.
 
-        The path is empty if the setting is not found in any file. Both strings are empty if the flag is not set.
+        The path is empty if no file contains the flag. Both strings are empty if the flag is not set.
         """
         # After a cluster reset, k3s leaves the flag in the file until its next start.
         if self.get(_FORCE_NEW_CLUSTER) not in _TRUE_VALUES or self.server is not None:

@@ -5,8 +5,8 @@
                         /report.md, report.json
                         /work/
 
-- `append` flushes an entry, links it to its numbered name and flushes the directory. The entry therefore survives a
-  power failure, and the file system prevents two processes from using the same number.
+- `append` syncs an entry to disk, hard-links it into place and syncs the directory. The entry therefore survives a
+  power failure, and two processes cannot use the same sequence number.
 - The work directory is locked with flock, so only one process can run a recovery. The lock is released on exit.
 - Files have mode 0600 and directories 0700, because plans contain host names and paths, and databases are unencrypted.
 """
@@ -224,7 +224,7 @@ def free_bytes_for(directory: Path) -> int:
 
 
 class LocalWorkDirectories:
-    """Creates and locks the work directories of recoveries, at `<root>/<recovery id>/work/`."""
+    """Creates and locks each recovery's work directory, `<root>/<recovery id>/work/`."""
 
     def __init__(self, root: Path) -> None:
         self._root = root

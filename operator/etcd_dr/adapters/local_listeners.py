@@ -1,4 +1,4 @@
-"""Discovery of a local etcd member's HTTP and metrics URLs from the settings of its process."""
+"""Finds a local etcd member's HTTP and metrics URLs by inspecting its process."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _CLIENT_PORT = 2379
 
 
 def find_local_http_urls(endpoint: Endpoint) -> list[str]:
-    """Return the HTTP URLs on which a local etcd member listens in addition to `endpoint`.
+    """Return a local etcd member's HTTP listen URLs, excluding `endpoint`.
 
-    URLs that serve only metrics are listed last. The list is empty if the member runs on another machine.
+    Metrics-only URLs come last. The list is empty if the member runs on another machine.
     """
     urls: list[str] = []
     if not _is_local_host(endpoint.host):

@@ -258,8 +258,8 @@ class _HttpProbeSession:
     def _read_clock(self, response: MemberHttpResponse, *, started_at: float) -> None:
         """Record the member's clock offset from a response, unless an earlier measurement was more precise.
 
-        The measured round-trip time includes reading the response body and any local delay before this call. If that
-        time were excluded, the member's clock would appear to be behind.
+        The round-trip time includes reading the response body and any local delay before this call. Otherwise, the
+        member's clock would appear to lag.
         """
         ended_at = self.clock.now()
         reading = read_clock(response, ended_at=ended_at, seconds=self.clock.monotonic() - started_at)

@@ -1,4 +1,4 @@
-"""Resolution of the connection settings and network route for an etcd member, including members in pods."""
+"""Resolves connection settings and network routes for etcd members, including those running in pods."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers for running local programs, either to completion or in the background."""
+"""Helpers for running local programs synchronously or in the background."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def run_program(
 
 
 class _ProcessGuard:
-    """A context manager that kills a process if it times out or is still running when the context exits."""
+    """A context manager that kills a process on timeout or at the end of the `with` block."""
 
     def __init__(self, process: subprocess.Popen[bytes], *, seconds: float | None) -> None:
         self._process = process
@@ -207,9 +207,9 @@ def run_interactive(
 ) -> tuple[int, str]:
     """Run a program that may prompt the user, and return its exit status and the tail of its stderr.
 
-    The program runs in the same session as this process, so that it can use the terminal and exits when the session
-    ends. The calling thread handles both input and output, because snapshot readers and writers must each be used from
-    a single thread. Memory use is bounded by the pipe buffers.
+    The program shares this process's session, so it has access to the terminal and exits when the session ends. All I/O
+    runs in the calling thread, because snapshot readers and writers cannot be shared between threads. Memory use is
+    bounded by the pipe buffers.
 
     Raises ProgramTimeout if the program is idle for too long, and InputNotConsumed if it succeeds without reading all
     of its input. Exceptions from `stdin` and `write` propagate.

@@ -1,4 +1,4 @@
-"""Temporary files and directories that are cleaned up even if their process is killed."""
+"""Temporary files and directories that are cleaned up even if the process is killed."""
 
 from __future__ import annotations
 

@@ -126,9 +126,9 @@ class SshSignatures:
 
     @cached_property
     def _local_names(self) -> dict[str, str]:
-        """A mapping from the local public key to the name of its signer.
+        """Maps the local public key to its signer name.
 
-        If the local key cannot be loaded, the mapping is empty, because read-only commands must work without that key.
+        The mapping is empty if the key cannot be loaded, because read-only commands must work without it.
         """
         with suppress(EtcdDrError):
             if (signer := load_local_signer(self._section, NoEvents())) is not None:

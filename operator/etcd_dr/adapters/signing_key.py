@@ -1,11 +1,10 @@
 """Load the local signing key and sign messages with it.
 
-This module signs directly with unencrypted Ed25519 keys in OpenSSH or PKCS#8 format. It runs ssh-keygen to use hardware
-keys, ECDSA keys, keys with a passphrase and keys in ssh-agent.
+Unencrypted Ed25519 keys in OpenSSH or PKCS#8 format are handled in-process. Hardware keys, ECDSA keys,
+passphrase-protected keys and keys in ssh-agent require ssh-keygen.
 
-Each key is passed to ssh-keygen as a private in-memory copy, because ssh-keygen may reject the original file for its
-permissions or Windows line endings. ssh-keygen runs with a timeout, so that an unresponsive ssh-agent cannot block a
-backup.
+ssh-keygen receives a private in-memory copy of the key, because it rejects files with loose permissions or Windows line
+endings. It runs with a timeout, so that an unresponsive ssh-agent cannot block a backup.
 """
 
 from __future__ import annotations
@@ -238,9 +237,9 @@ class Ed25519SigningKey:
 
 
 class SshKeygenSigningKey:
-    """A signing key that is used through ssh-keygen.
+    """A key that signs by running ssh-keygen.
 
-    `text` is the content of the key file: a private key, a hardware key handle, or the public key of a key in
+    `text` is the content of the key file: a private key, a hardware key handle, or the public half of a key held by
     ssh-agent.
     """
 

@@ -64,14 +64,11 @@ def examine(
     Raises FileUnreadable if the file cannot be read.
 
     - If `with_usage` or `check_trailer` is None, that option is enabled only for small files.
-    - `before_bump` computes the hash that `examination.bumped_hash_kv` takes as input.
-    - `values_behind` is the revision up to which values have already been validated. Those values are not validated
-      again.
-    - `status_hash` computes etcdutl's status hash, which requires reading every byte. If the option is False, the hash
-      is reported as 0.
-    - `workers` is the number of processes, including the current process. If it is None, the number depends on the file
-      size.
-    - `scratch` is the directory for temporary files. If it runs out of space, the check continues more slowly.
+    - `before_bump` also computes the input hash for `examination.bumped_hash_kv`.
+    - `values_behind` skips value validation up to the given revision, for values that were checked earlier.
+    - `status_hash` computes etcdutl's status hash, which requires reading every byte. If disabled, the hash is 0.
+    - `workers` is the total number of processes. If None, it is chosen based on the file size.
+    - `scratch` is the directory for temporary files. If it fills up, the check falls back to a slower method.
     """
     with worker_pool() as pool, open_source(source) as source_bytes:
         if check_trailer is None:
@@ -145,10 +142,10 @@ def placed_records(source: Source, bucket: bytes) -> Iterator[tuple[bytes, bytes
 
 
 def end_of_downgrade(source: Source) -> tuple[int, bytes] | None:
-    """Return an (offset, bytes) patch that cancels a pending downgrade to an etcd version below 3.5.
+    """Return an (offset, bytes) patch that cancels a pending downgrade to etcd 3.4 or earlier.
 
-    Return None if no such downgrade is pending. The patch is needed because etcd 3.5 does not start while the database
-    records such a downgrade. Raises SnapshotDamaged or FileUnreadable.
+    Such a downgrade prevents etcd 3.5 from starting. Returns None if no patch is needed. Raises SnapshotDamaged or
+    FileUnreadable.
     """
     for key, value, offset in placed_records(source, b"cluster"):
         target = EtcdVersion.parse(parse_downgrade_target(value) or "") if key == b"downgrade" else None
@@ -160,7 +157,7 @@ def end_of_downgrade(source: Source) -> tuple[int, bytes] | None:
 def records_with(
     source: Source, words: Sequence[bytes], *, scratch: Path | None = None, stop: Stop | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
-    """Yield (key, encoded record) for each live key that contains one of `words` near its start.
+    """Yield (key, encoded record) for each live key whose leading bytes contain any of `words`.
 
     Each record is valid until the next iteration.
     """
@@ -203,13 +200,12 @@ def newest_records(source: Source) -> Iterator[tuple[bytes, bytes]]:
 
 @contextmanager
 def open_versions(source: Source, *, in_place: bool = True) -> Iterator[FileVersions]:
-    """Yield a reader for the key history of a database file. The file must already have passed `examine`.
+    """Yield a reader for the key history of a database file. Validate the file with `examine` first.
 
-    If `in_place` is True, pages are read through a memory mapping and stay mapped. If it is False, pages are copied,
-    and each copy stays in memory as long as one of its records is referenced.
+    If `in_place` is True, pages are memory-mapped and stay mapped. Otherwise, each page is copied and kept in memory
+    while any of its records is referenced.
 
-    SnapshotDamaged or FileUnreadable can be raised both when the file is opened and when it is read inside the `with`
-    block.
+    Opening or reading the file can raise SnapshotDamaged or FileUnreadable.
     """
     with _open_reader(source, in_place=in_place) as read_at:
         yield FileVersions(read_at)

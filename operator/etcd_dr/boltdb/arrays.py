@@ -33,7 +33,7 @@ class Image:
         return self._sliding_view(width)[offsets].view(np.uint8).reshape(-1, width)
 
     def gather_aligned(self, offsets: Ints, width: int) -> Bytes:
-        """Return one row of `width` bytes for each offset, several times faster than `gather`.
+        """A faster version of `gather` that returns one `width`-byte row per aligned offset.
 
         Every offset must be a multiple of `width`, and every row must be within the buffer.
         """
@@ -41,7 +41,7 @@ class Image:
         return rows.take(offsets // width).view(np.uint8).reshape(-1, width)
 
     def _sliding_view(self, width: int) -> NDArray[np.void]:
-        """Return a zero-copy view whose item `i` is the `width` bytes at offset `i`."""
+        """Return a zero-copy sliding-window view with `width` bytes per window."""
         if width not in self._sliding_views:
             if len(self._sliding_views) > 64:
                 self._sliding_views.clear()

@@ -220,9 +220,9 @@ def _compute_hash_kv(
     *,
     before_bump: bool = False,
 ) -> tuple[HashKv, int | None]:
-    """Return the HashKV and the number of live keys, which is None if the keys were not counted.
+    """Return the HashKV and the number of live keys (None if not counted).
 
-    `reader` must already have checked the records and hashed their keys without finding errors. Raises _Inconclusive if
+    Call this only after `reader` has successfully validated the records and hashed their keys. Raises _Inconclusive if
     the HashKV cannot be determined from the file.
     """
     end = reader.records_up_to(revision)

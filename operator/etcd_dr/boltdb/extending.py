@@ -1,8 +1,8 @@
-"""Append records to a copy of a database that the caller created for this purpose.
+"""Append records to a scratch copy of a database.
 
 1. New records sort after all existing records, so they become new leaves at the end of the file. They are encoded in
    batches, because per-record encoding would dominate the run time.
-2. The last branch on each level of the tree is rewritten to include the new pages. With a `CompactionPlan`, the last
+2. The rightmost branch page at each level is rewritten to include the new pages. With a `CompactionPlan`, the rightmost
    existing leaves are also rewritten.
 3. The root bucket and any replaced buckets, such as `lease`, are rewritten.
 4. Both meta pages are updated (bbolt meta.go, Write). No freelist is stored, so bbolt rebuilds it.
@@ -145,12 +145,11 @@ def extend_database(
 ) -> int:
     """Append records to the `key` bucket, and return the new database size in bytes.
 
-    The database must be intact and have no trailing checksum. `buckets` maps the names of small buckets to contents
-    that completely replace their existing contents. `on_layout_done` is called as soon as the original part of the file
-    will no longer change, so that the caller can start hashing that part.
+    The database must be intact and have no trailing checksum. `buckets` provides replacement contents for small
+    buckets, keyed by name. `on_layout_done` is called once the existing pages are final, so that the caller can start
+    hashing them.
 
-    Raises SnapshotDamaged if the file is not an etcd database. Any OSError, and any exception raised by `stop`, is
-    passed on to the caller.
+    Raises SnapshotDamaged if the file is not an etcd database. OSError and exceptions from `stop` propagate.
     """
     with path.open("r+b") as file:
         try:

@@ -1,4 +1,4 @@
-"""Collect the problems found in a database file, in bounded memory."""
+"""Collects problems found in a database file, using bounded memory."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ class Findings:
         self.is_incomplete = False
 
     def unreadable(self, code: str, where: str, detail: str) -> None:
-        """Report an error that makes records unreadable. No database status can be computed afterward."""
+        """Report unreadable records. This prevents the database status from being computed."""
         self.is_incomplete = True
         self.error(code, where, detail)
 
     def error(self, code: str, where: str, detail: str) -> None:
-        """Report an error that leaves all records readable."""
+        """Report an error that does not prevent any reads."""
         self.add(Damage(code, where, detail))
 
     def warning(self, code: str, where: str, detail: str) -> None:
@@ -57,9 +57,9 @@ class Findings:
             self._findings.append(finding)
 
     def sample(self, indices: Ints) -> list[int]:
-        """Truncate `indices` to the maximum number of findings per error code, and return the result.
+        """Return `indices`, truncated to the maximum number of findings per error code.
 
-        Each omitted index is counted as a suppressed error.
+        Omitted entries are counted as suppressed errors.
         """
         self.suppress(errors=max(0, len(indices) - _MAX_PER_CODE), warnings=0)
         return list(map(int, indices[:_MAX_PER_CODE]))

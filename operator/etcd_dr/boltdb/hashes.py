@@ -49,7 +49,7 @@ class WordStore:
         self._end = 0
 
     def append(self, words: Words) -> Segment | None:
-        """Store the words and return their location, or None if there is not enough space."""
+        """Write `words` and return their location, or None if the store is full."""
         if self._max_bytes is not None and self._end + words.nbytes > self._max_bytes:
             return None
         remaining = words.view(np.uint8).data
@@ -147,7 +147,7 @@ class Partitioning:
         marks: DropMarks,
         dropped_hash: int | None = None,
     ) -> int:
-        """Mark a partition's superseded and deleted records as dropped, and return its number of live keys.
+        """Mark a partition's superseded and deleted records as dropped, and return the live key count.
 
         Records whose key hash equals `dropped_hash` are always marked as dropped.
         """
@@ -211,7 +211,7 @@ def superseded_or_deleted(hashes: Words) -> Flags:
 
 
 def _match_approximately(hashes: Words, targets: Words) -> Flags:
-    """Return a mask of the hashes whose key may be in `targets`, with few false positives and no false negatives."""
+    """Return a mask of the hashes that may be in `targets`, with rare false positives and no false negatives."""
     slot_bits = np.uint64(min(24, max(16, len(targets).bit_length() + 3)))
     mask = (_TAG << slot_bits) - _TAG
     table = np.zeros(1 << int(slot_bits), dtype=np.bool_)

@@ -116,10 +116,10 @@ class Keyspace:
             yield first, _read_batch(self._pages, spans.part(first, last), Findings())
 
     def _load_chunk(self, chunk: int, findings: Findings) -> tuple[Leaves[RevisionKeys], PageSpans, Ints]:
-        """Return a chunk's leaf pages, the locations of the valid leaves, and the indexes of the valid leaves.
+        """Return a tuple of a chunk's leaf pages, the locations of its valid leaves, and their indexes.
 
-        The first item also includes the first leaf of the next chunk, because that leaf provides the upper bound for
-        this chunk's keys.
+        The leaf pages also include the first leaf of the next chunk, which provides the upper bound for this chunk's
+        keys.
         """
         size = self._leaves_per_chunk
         leaves = self._leaves.part(chunk * size, (chunk + 1) * size + 1)
@@ -137,7 +137,7 @@ class Keyspace:
         return np.stack([spans.page[is_unclaimed], overflow[is_unclaimed]], axis=1).reshape(-1).view(np.uint64)
 
     def release(self) -> None:
-        """Release the memory-mapped parts of the file, to free memory for the next processing phase."""
+        """Release the file's mapped pages to free memory."""
         if self._pages.window is not None:
             self._pages.window.close()
 

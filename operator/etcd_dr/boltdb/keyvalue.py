@@ -52,7 +52,7 @@ class UserKeys:
 
 
 def locate_keys(heads: Bytes, records: Ints, value: Ints, end: Ints) -> UserKeys:
-    """Locate each record's user key. `records` and `value` are the offsets of the records and of their values."""
+    """Locate each record's user key, given the record and value offsets."""
     tag, low, high = _value_heads(heads, value - records)
     has_two_bytes = low >= 0x80
     start = value + 2
@@ -140,7 +140,7 @@ class KeyHasher:
         return self._hash_key(bytes(image.view[start : start + int(keys.size[row])]))
 
     def _hash_key(self, key: bytes) -> int:
-        """Hash a single key, with the same result as hashing it in a batch."""
+        """Hash a single key. The result is the same as for batch hashing."""
         if not 0 < len(key) <= _LONG_KEY_BYTES:
             return int.from_bytes(hashlib.blake2b(key, digest_size=8, key=self._salt).digest(), "little")
         padded = Image(memoryview(key + bytes(8)), data_size=len(key))
@@ -228,8 +228,7 @@ def are_first_versions(image: Image, keys: UserKeys, end: Ints) -> Flags:
 def _check_put_fields(words: int, image: Image, offset: Ints, end: Ints, main: Words) -> Flags:
     """Return a mask of the put records whose revisions, version, value length and lease are valid.
 
-    This function reads `8 * words` bytes after each key. If the fields between the key and the value data are longer
-    than that, the record does not pass the check.
+    A record also fails the check if the fields between its key and its value exceed `8 * words` bytes.
     """
     table = image.gather(offset, 8 * words).view("<u8")
     window = [np.ascontiguousarray(table[:, column], dtype=np.uint64) for column in range(words)]

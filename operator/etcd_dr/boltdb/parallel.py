@@ -83,10 +83,9 @@ class CountLive: ...
 
 @dataclass(frozen=True, slots=True)
 class MarkDropped:
-    """The processing phase that marks superseded and deleted records among the first `end` records.
+    """The phase that marks superseded and deleted records up to index `end` (exclusive).
 
-    If `before_bump` is set, records written by earlier revision bumps are also marked, because the next bump will
-    supersede them.
+    If `before_bump` is set, it also marks records from previous revision bumps, which the upcoming bump will replace.
     """
 
     end: int
@@ -95,10 +94,10 @@ class MarkDropped:
 
 @dataclass(frozen=True, slots=True)
 class HashChunk:
-    """The processing phase that hashes the first `end` records to compute HashKV.
+    """The phase that computes HashKV over the first `end` records.
 
-    A record is excluded from the hash if it is among the first `compacted` records and was marked by `MarkDropped`.
-    Deletions at the main revision `at_compaction` are also excluded, unless `at_compaction` is -1.
+    It skips records below index `compacted` that were flagged by `MarkDropped`. It also skips deletions at main
+    revision `at_compaction` (-1 disables this).
     """
 
     end: int
@@ -112,7 +111,7 @@ PHASES: dict[str, type[Phase]] = {phase.__name__: phase for phase in (CheckChunk
 
 @dataclass(frozen=True, slots=True)
 class TaskResult:
-    """The result of one task. Only the fields that apply to its phase are set."""
+    """The result of a task. Fields that do not apply to the task are unset."""
 
     number: int
     checksum: int = 0
@@ -157,7 +156,7 @@ def open_keyspace(pages: Pages, bucket: Bucket, *, defer_leaves: bool = True) ->
 
 
 class TaskRunner:
-    """Runs the tasks of each phase within one process."""
+    """Runs database scan tasks in a single process."""
 
     def __init__(
         self,
@@ -310,8 +309,7 @@ class TaskRunner:
         return self._store.read(segment, recompute=recompute)
 
 
-def _noop() -> None:
-    """Do nothing."""
+def _noop() -> None: ...
 
 
 class ParallelDatabaseReader:
@@ -362,8 +360,8 @@ class ParallelDatabaseReader:
     ) -> list[TaskResult]:
         """Run the tasks of a phase and return their results in order.
 
-        If `numbers` is given, only the tasks with those numbers are run. The `meanwhile` callback runs in the current
-        process while the workers begin their tasks.
+        `numbers` optionally selects a subset of the tasks. The `meanwhile` callback runs in this process, concurrently
+        with the workers.
         """
         self._stop()  # Check for cancellation even if the workers take every task.
         numbers = range(self._worker.queue_length(phase)) if numbers is None else numbers
@@ -407,7 +405,7 @@ class ParallelDatabaseReader:
         return [result for result in results if result is not None]
 
     def count_by_prefix(self) -> dict[bytes, UsageCounts]:
-        """Return the storage usage of each key prefix. The `MarkDropped` phase must have processed all records."""
+        """Return the storage usage per key prefix. Requires a completed `MarkDropped` pass over all records."""
         return self._worker.count_by_prefix(self._checked)
 
     def iter_live(self) -> Iterator[memoryview]:
@@ -429,7 +427,7 @@ class ParallelDatabaseReader:
         return int(self._table.bases()[chunk]) + sum(int(np.count_nonzero(part.keys.main <= bound)) for part in batches)
 
     def may_have_records_up_to(self, revision: int) -> bool:
-        """Return whether a record may exist at or before `revision`. This can be called before `check`."""
+        """Return whether any record may exist at or before `revision`. Safe to call before `check()`."""
         return revision >= 0 and self._keyspace.chunk_before(revision) >= 0
 
     def _until_stopped(self, numbers: Iterable[int]) -> Iterator[int]:

@@ -135,12 +135,11 @@ def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
 
 
 def find_padded_end(read_at: ReadAt, size_bytes: int) -> int | None:
-    """Return the length of a snapshot without its trailing padding, or None if no padding is recognized.
+    """Return the length of a snapshot without its trailing padding, or None if no padding is detected.
 
-    A snapshot consists of the database pages up to the high-water mark, followed by a 32-byte checksum. Any data after
-    a valid checksum counts as padding, as do the filler bytes that come from tapes, editors or erased flash memory. A
-    database copied from a data directory differs from a snapshot: it has no checksum, and often has zero-filled pages
-    after the high-water mark.
+    A snapshot consists of the database pages up to the high-water mark, followed by a 32-byte checksum. Padding is any
+    data after a valid checksum, or filler bytes left by tape drives, editors or erased flash memory. A database copied
+    from a data directory has no checksum, and often has zero-filled pages after the high-water mark.
     """
     head = read_at(0, HEAD_BYTES)
     meta = read_meta(memoryview(head), data_size=len(head), findings=Findings())
@@ -317,7 +316,7 @@ class FileVersions:
         return (key for key, _ in self.live())
 
     def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
-        """Return the version of each key at its requested revision, omitting keys that did not exist then.
+        """Return each key's version as of the requested revision, omitting nonexistent keys.
 
         Raises RevisionUnavailable if a requested revision has been compacted.
         """

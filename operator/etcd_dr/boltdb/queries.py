@@ -56,10 +56,10 @@ def iter_live_records(
 def find_records(
     source: OpenedSource, words: Sequence[bytes], *, scratch: Path | None, stop: Callable[[], object] | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
-    """Yield (key, record) for each live key that contains one of `words` near its start.
+    """Yield (key, record) for each live key whose leading bytes contain any of `words`.
 
-    Because there may be millions of matches, their locations are kept in a temporary file until the latest record of
-    each key has been identified.
+    There may be millions of matches, so their locations are buffered in a temporary file until each key's latest record
+    is known.
     """
     with open_spill_files(source, directory=scratch) as spill:
         try:
@@ -154,10 +154,10 @@ def _find_matching_rows(heads: bytes, words: Sequence[bytes]) -> list[int]:
 def iter_record_hashes(
     path: Path, *, after: int, up_to: int, stop: Callable[[], object] | None = None
 ) -> Iterator[tuple[Words, Words, Ints]]:
-    """Yield the revisions and value hashes of records, so that they can be compared with the change log.
+    """Yield batches of record revisions and value hashes for comparison with the change log.
 
-    Each batch consists of three arrays: the main revisions, the sub revisions with their deletion markers, and the
-    value hashes. Only revisions greater than `after` and no greater than `up_to` are read.
+    Each batch has three arrays: main revisions, sub-revisions with deletion flags, and value hashes. Only revisions in
+    the range (`after`, `up_to`] are read.
     """
     with open_source(path) as source:
         for defer_leaves in (True, False):

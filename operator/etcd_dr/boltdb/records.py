@@ -1,13 +1,13 @@
-"""Prepare records to be appended to a database: stage them, find the leases in use, and plan a compaction.
+"""Prepares records for appending to a database: stages them, finds leases in use and plans a compaction.
 
-Appending every change could exceed etcd's storage quota. For example, a cluster that compacts every five minutes never
-has to store a full hour of changes. To save space, the records that a compaction would drop can be omitted. In that
-case, a compaction is scheduled in the database, and etcd completes it at startup (mvcc/kvstore.go, restore).
+Appending every change could exceed etcd's storage quota, because a live cluster may keep only five minutes of history.
+To save space, records that compaction would drop can be omitted. A compaction is then scheduled in the database, and
+etcd completes it at startup (mvcc/kvstore.go, restore).
 
-At startup, etcd counts the versions of a key from the first record that it finds (restoreIntoIndex). A record can
-therefore be omitted only if all older records of the same key are also removed, including those in the existing
-database. For frequently updated keys, the existing records are in the last leaf pages, which are rewritten. If the
-oldest record of a key is not found in those pages, all records of that key are kept.
+At startup, etcd counts a key's versions starting from its oldest stored record (restoreIntoIndex). A record can
+therefore be omitted only if all older records for that key are also removed, including those already in the database.
+Only the last leaf pages are rewritten, because they hold the frequently updated keys. If a key's oldest record is not
+in those pages, all of its records are kept.
 """
 
 from __future__ import annotations
@@ -115,8 +115,8 @@ def concatenate_rows(parts: Sequence[RecordRows]) -> RecordRows:
 class OldRecords:
     """Reads the existing records of a database. The database must not be modified while it is being read.
 
-    `hasher` must be the same key hasher that is used for the records to be appended. The methods raise SnapshotDamaged
-    if they find damage, and pass on any exception that `stop` raises.
+    The same `hasher` must be used for existing and new records. Methods raise SnapshotDamaged if the file is corrupt.
+    Exceptions from the `stop` callback are propagated.
     """
 
     def __init__(self, source: OpenedSource, hasher: KeyHasher, *, stop: Callable[[], object] = lambda: None) -> None:
@@ -172,10 +172,10 @@ class OldRecords:
 
 
 class NewRecords:
-    """Collects new records in revision order while the snapshot that they will be appended to is downloaded.
+    """Buffers new records in revision order while the base snapshot is being downloaded.
 
-    The records are stored in unnamed temporary files, so even a million changes need little memory. Call `add` for all
-    changes, then call `seal` to make `rows` available. The files are closed when the `with` block exits.
+    The records are stored in unnamed temporary files, so even a million changes need little memory. Call `add` for each
+    change, then call `seal` before reading `rows`. The files are closed when the `with` block exits.
     """
 
     def __init__(self, directory: Path, *, with_digest: bool = False) -> None:
@@ -335,10 +335,10 @@ class CompactionPlan:
 
 
 def plan_compaction(old: OldRecords, new: RecordRows, *, up_to: int, finished: int) -> CompactionPlan | None:
-    """Return a plan that omits the records that a compaction at revision `up_to` would drop.
+    """Plan a compaction at revision `up_to`, or return None if no records can be dropped.
 
-    Return None if no records can be omitted. `finished` is the revision of the database's last completed compaction.
-    Each key has at most one record up to that revision.
+    `finished` is the revision of the database's last completed compaction. Each key has at most one record at or below
+    that revision.
     """
     compacted = int(np.searchsorted(new.main, np.uint64(max(up_to, 0)), side="right"))
     changed = np.sort(new.key[:compacted])
@@ -356,10 +356,10 @@ def plan_compaction(old: OldRecords, new: RecordRows, *, up_to: int, finished: i
 
 
 def _select_tail(old: OldRecords, target_keys: Words, finished: int) -> tuple[RecordRows, bytes] | None:
-    """Select the last leaf pages to rewrite, and return their records and the first page's separator key.
+    """Select trailing leaf pages for rewriting, and return their records and the first separator key.
 
-    The selection includes every record after revision `finished`. Return None if the database has no records, or if the
-    records after `finished` exceed `_MAX_REWRITE_BYTES`.
+    The pages include every record newer than revision `finished`. Returns None if those records exceed
+    `_MAX_REWRITE_BYTES` or the database is empty.
     """
     parts: list[RecordRows] = []
     size = 0
@@ -402,7 +402,7 @@ def _droppable_mask(last: RecordRows, new: RecordRows, finished: int) -> Flags:
 
 
 def _are_oldest_records(rows: Ints, last: RecordRows, new: RecordRows, finished: int) -> Flags:
-    """Return a mask that shows which records in `rows` are known to be the oldest stored record of their key."""
+    """Return a mask of the rows known to be the oldest stored version of their key."""
     is_old = rows < len(last)
     is_oldest = np.zeros(len(rows), dtype=np.bool_)
     is_oldest[is_old] = last.main[rows[is_old]] <= finished

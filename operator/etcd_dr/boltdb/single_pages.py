@@ -60,7 +60,7 @@ class _InvalidMetaPage(Exception):
 
 
 def read_meta(view: memoryview, *, data_size: int, findings: Findings) -> Meta | None:
-    """Return the newest valid meta page. If neither is valid, report an error and return None."""
+    """Return the newest valid meta page, or report an error and return None if there is none."""
     if data_size < 2 * _PAGE_SIZES[0]:
         findings.unreadable(
             "file.too_short", "file", f"the file is too small for two meta pages ({format_count(data_size, 'byte')})"

@@ -1,13 +1,13 @@
 """Open a database file and verify the SHA-256 checksum (trailer) that etcd appends to snapshots.
 
-The file size is read once, when the file is opened, and is used for all bounds checks. The file must not shrink while
-it is open, because accessing a removed page kills the process with SIGBUS. If that happens, the operator is restarted,
-and interrupted operations recover in the same way as after SIGKILL.
+The file size is read once on open and used for all bounds checks. The file must not be truncated while it is open,
+because reading past its new end kills the process with SIGBUS. The operator then restarts and recovers as it would
+after SIGKILL.
 
-The checksum covers all preceding bytes, including free pages. It detects transfer errors, but does not show that the
-database is valid. A database copied from a data directory has no checksum.
+The checksum covers all preceding bytes, including free pages. It detects transfer errors, but does not guarantee that
+the database is valid. A database copied from a data directory has no checksum.
 
-This module must not import numpy, because numpy must not be loaded until the worker processes have started.
+Do not import numpy here. It must not be loaded until the worker processes have started.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _POLL_INTERVAL_SECONDS = 0.1
 
 @dataclass(frozen=True, slots=True)
 class OpenedSource:
-    """The contents of a database file, valid until the `open_source` context exits."""
+    """A database file's contents, valid only inside the `with open_source()` block."""
 
     name: str
     view: memoryview
@@ -192,7 +192,7 @@ class TrailerCheck:
     def result(self, stop: Callable[[], object] | None = None) -> Trailer:
         """Wait for the checksum verification to finish, and return its result.
 
-        Any exception raised by the background thread or by `stop` is passed on to the caller.
+        Exceptions from the background thread or the `stop` callback are re-raised.
         """
         if self._thread is None:
             return _read_trailer(self._source)

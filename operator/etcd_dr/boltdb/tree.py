@@ -62,7 +62,7 @@ K = TypeVar("K", RevisionKeys, ByteKeys)
 
 @dataclass(frozen=True, slots=True)
 class PageSpans:
-    """The locations and element counts of a batch of pages. Each element table is known to fit in its page."""
+    """The locations and element counts of a batch of pages. The counts are already bounds-checked."""
 
     page: Ints
     offset: Ints
@@ -86,7 +86,7 @@ class PageSpans:
 
 @dataclass(frozen=True, slots=True)
 class Elements:
-    """The decoded elements of a batch of pages. Each key is at offset `start`, and is followed by its value."""
+    """The decoded elements of a batch of pages. `start` holds the key offsets. Each value follows its key."""
 
     page_index: Ints
     """The index of each element's page within the batch."""
@@ -158,7 +158,7 @@ def _drop_damaged_pages(
 def _is_readable(
     pages: PageSpans, suspect: int, elements: Elements, first: int, *, where: str, findings: Findings
 ) -> bool:
-    """Report the problems of a page with a nonstandard layout, and return whether its elements can be read."""
+    """Check a page with a nonstandard layout, report any problems, and return whether it is readable."""
     count = int(pages.count[suspect])
     where = f"{where}, page {pages.page[suspect]}"
     table_end = int(pages.offset[suspect]) + HEADER_BYTES + ELEMENT_BYTES * count
@@ -224,7 +224,7 @@ class Pages:
         return replace(self, findings=findings)
 
     def load(self, spans: PageSpans) -> tuple[Image, PageSpans]:
-        """Return a buffer that contains the pages (the file or a copy), and their locations in that buffer."""
+        """Load the pages, copying them if necessary. Return the buffer and their offsets in it."""
         image, offset = self._load(spans.offset, spans.span)
         return image, replace(spans, offset=offset)
 
@@ -341,9 +341,9 @@ class LazyLeaves:
         return int(self._first_leaf[-1])
 
     def part(self, start: int, end: int) -> Leaves[RevisionKeys]:
-        """Return the leaves from index `start` up to `end`. The range must not be empty.
+        """Return the leaves in the non-empty index range [start, end).
 
-        Damage in their parent branches is ignored, because it has already been reported.
+        Errors in their parent pages are ignored, because they have already been reported.
         """
         if self._cached_leaves is not None:
             return self._cached_leaves.part(start, end)
@@ -366,9 +366,9 @@ class LazyLeaves:
         return int(start + (self.part(start, end).count_up_to(main) if start < end else 0))
 
     def _branches(self, start: int, end: int) -> _Level[RevisionKeys]:
-        """Return the branch pages from index `start` up to `end`, plus the next branch.
+        """Return the branch pages from index `start` through `end`.
 
-        The extra branch is included only to provide an upper bound for the keys in the range.
+        The page at `end` is included only to provide an upper bound for the keys.
         """
         level = self._level.select(slice(start, end + 1))
         return replace(level, branch=np.arange(len(level.page)) < end - start)
@@ -387,8 +387,8 @@ def walk_above_leaves(
 ) -> Leaves[RevisionKeys] | LazyLeaves:
     """Validate the branch pages under `root`, and return the leaf pages without reading them.
 
-    The leaves are still marked as visited. If the root is a leaf, or if a level contains both leaves and branches, the
-    entire tree is traversed instead.
+    The leaves are marked as visited. Falls back to a full traversal if the root is a leaf, or if a level contains both
+    leaves and branches.
     """
     level = _visit_root(pages, root, order=order, where=where)
     levels_left = MAX_DEPTH
@@ -427,9 +427,9 @@ def _descend_to_leaves(pages: Pages, level: _Level[K], levels_left: int, *, wher
 
 
 def read_leaf_spans(pages: Pages, page: Ints, *, where: str) -> tuple[PageSpans, Ints]:
-    """Read the headers of leaf pages, and return the locations of the valid leaves and their indexes in `page`.
+    """Read leaf page headers, and return the spans of the valid leaves and their indexes in the input array.
 
-    The pages must already be marked as visited. Raises UnevenTree if one of the pages is a valid branch page.
+    The pages must already be marked as visited. Raises UnevenTree if any of them is a valid branch page.
     """
     header, is_valid = _check_headers(pages, page, where=where, is_root=False)
     if (header["flags"][is_valid] == BRANCH_FLAG).any():
@@ -442,10 +442,9 @@ def read_leaf_spans(pages: Pages, page: Ints, *, where: str) -> tuple[PageSpans,
 
 
 def _is_above_leaves(pages: Pages, level: _Level[K]) -> bool:
-    """Return whether the tree level below `level` appears to consist of leaf pages.
+    """Return whether the children of `level` appear to be leaf pages.
 
-    This function checks one child of the first branch and one child of the last branch, in case either child is
-    damaged.
+    Both the first and last branches are sampled, in case one has a damaged child.
     """
     ends = level.select(slice(None, None, max(1, len(level.page) - 1)))
     parent, child, _ = _read_children(pages.with_findings(Findings()), ends, order=type(level.lower), where="")
@@ -602,7 +601,7 @@ def _report_header(pages: Pages, page: int, header: np.void, *, where: str) -> N
 
 
 def claim(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
-    """Mark pages and their overflow pages as visited, and return a mask of the pages that were not visited before."""
+    """Mark pages and their overflow pages as visited, and return a mask of the newly visited pages."""
     page_ids = page
     total = len(page) + int(overflow.sum())
     if total > pages.limit:

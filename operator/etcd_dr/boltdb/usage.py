@@ -1,11 +1,10 @@
 """Count records and bytes by key prefix while the `key` bucket is being checked.
 
-The largest prefixes are selected in advance from a sample of records that is weighted by size. Every record is then
-counted under its longest matching prefix. The counts are exact, because the sample determines only which prefixes are
-reported.
+The largest prefixes are selected in advance from a size-weighted sample of records. Every record is then counted under
+its longest matching prefix. The counts are exact, because the sample determines only which prefixes are reported.
 
-Each record requires one binary search and is encoded as one 64-bit integer, regardless of the number of namespaces. The
-caller stores these integers until it knows which records are old revisions.
+The cost per record is one binary search and one 64-bit integer, regardless of the number of namespaces. The caller
+keeps these integers until it has identified the superseded records.
 """
 
 from __future__ import annotations
@@ -58,10 +57,9 @@ class PrefixCounter:
         return words
 
     def summarize(self, chunks: Iterable[tuple[Words, Flags]]) -> dict[bytes, UsageCounts]:
-        """Return the record and byte counts for each key prefix that has records.
+        """Return the record and byte counts for each key prefix in use.
 
-        Each item in `chunks` contains the output of `encode` and a mask that shows which of those records are old
-        revisions.
+        Each item in `chunks` pairs the output of `encode` with a mask that marks old revisions.
         """
         sums = np.zeros((2, 2 * len(self._prefixes)), dtype=np.int64)
         for words, is_old in chunks:
@@ -94,7 +92,7 @@ def _sample_folders(keyspace: Keyspace) -> Counter[bytes]:
 
 
 def _sample_leaves(keyspace: Keyspace) -> tuple[PageSpans, Ints]:
-    """Return a sample of leaves and the number of bytes that each represents."""
+    """Return a sample of leaf pages and their weights in bytes."""
     empty = np.zeros(0, dtype=np.int64)
     parts = [PageSpans(empty, empty, empty, empty)]
     weights = [empty]
@@ -109,7 +107,7 @@ def _sample_leaves(keyspace: Keyspace) -> tuple[PageSpans, Ints]:
 
 
 def _weighted_sample(weights: Ints, max_count: int) -> tuple[Ints, Ints]:
-    """Return a weighted sample of at most `max_count` indexes, and the weight that each represents."""
+    """Sample up to `max_count` indexes by weight. Return the indexes and their adjusted weights."""
     if len(weights) <= max_count:
         return np.arange(len(weights)), weights
     ends = np.cumsum(weights)

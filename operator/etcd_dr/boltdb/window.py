@@ -54,7 +54,7 @@ If a page cannot be read, the call returns an error instead of causing SIGBUS.
 
 
 class Window:
-    """The regions of a database file that this process has mapped."""
+    """The memory-mapped regions of a database file."""
 
     def __init__(self, source: OpenedSource) -> None:
         self._source = source

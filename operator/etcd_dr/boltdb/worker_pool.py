@@ -66,9 +66,9 @@ def worker_environment() -> dict[str, str]:
 
 
 class SpillFiles(NamedTuple):
-    """The descriptors of the temporary files for per-record data, and an optional size limit for each file.
+    """File descriptors for spilling per-record data to disk, with an optional per-file size limit.
 
-    Each process has one file, and the parent's file is listed first.
+    There is one file per process, starting with the parent.
     """
 
     files: Sequence[int]
@@ -182,7 +182,7 @@ class TaskQueue:
 
 
 class WorkerPool:
-    """Zero or more workers for one operation, valid until the `worker_pool` context exits."""
+    """The worker processes for one operation. Use only inside `with worker_pool(...)`."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
@@ -229,9 +229,9 @@ class WorkerPool:
             self.workers += [WorkerProcess.spawn(number, [source.fd, *files]) for number in range(1, count + 1)]
 
     def fork(self, serve: Callable[[int, BinaryIO, BinaryIO], None]) -> None:
-        """Fork the worker processes, if `prepare` chose to start them by forking.
+        """Fork any worker processes scheduled by `prepare`.
 
-        Each worker calls `serve` with its worker number, its request pipe and its response pipe.
+        Each worker calls `serve` with its worker number, request pipe and response pipe.
         """
         count = self._pending_forks
         self._pending_forks = 0
@@ -280,10 +280,10 @@ class WorkerPool:
 
 @contextmanager
 def worker_pool() -> Iterator[WorkerPool]:
-    """Yield an empty worker pool, and stop any workers in it when the context exits.
+    """Yield an initially empty worker pool, and stop its workers on exit.
 
-    Enter this context before opening the database file. With that order, the workers can shut down while the parent is
-    unmapping the file.
+    Create the pool before opening the database file, so that the workers can shut down while the parent unmaps the
+    file.
     """
     with ExitStack() as stack:
         pool = WorkerPool(stack)

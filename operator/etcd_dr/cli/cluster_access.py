@@ -36,7 +36,7 @@ _FAST_PATH_OPTIONS = {"store", "cluster", "output", "quiet"}
 
 @dataclass(frozen=True, slots=True)
 class ClusterAccess:
-    """Gives a command access to one cluster's settings and to the open store that holds its backups."""
+    """A command's handle to a cluster's settings and backup store."""
 
     archive: Archive
     find_target: Callable[[], Target]
@@ -71,10 +71,10 @@ class ClusterAccess:
         return ConfiguredToolset(self.target, self.context, self.archive)
 
     def shell_url(self, key: str) -> str:
-        """Return the URL of an object or folder, shell-quoted for use as the value of `--store`.
+        """Return the URL of an object or folder, shell-quoted for use with `--store`.
 
-        The URL can include store settings. For JSON output, use the plain URL from `store.url(key)` instead, because
-        scripts compare the URLs in that output.
+        The URL may include store settings. Use `store.url(key)` in JSON output, where scripts need URLs that they can
+        compare.
         """
         return shlex.quote(self.target.require_store().url_with_settings(self.store.url(key)))
 
@@ -83,8 +83,8 @@ class ClusterAccess:
 def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
     """Open the cluster's store for a read-only command.
 
-    If the store is a directory and no other setting is specified, the directory is opened without loading the
-    configuration models, because loading them takes longer than reading the directory.
+    As a fast path, a directory store with no other settings is opened directly, because loading the configuration
+    models takes longer than reading the directory.
     """
     context = invocation.context()
     root, cluster = _plain_directory(invocation)
@@ -105,8 +105,7 @@ def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
 def _plain_directory(invocation: Invocation) -> tuple[Path | None, str | None]:
     """Return the store directory and the cluster name that the user specified.
 
-    The directory is returned only if `--store` is clearly a directory path and no other setting could affect the store.
-    In all other cases, the directory is None.
+    The directory is None if `--store` is not a plain directory path, or if other settings could affect the store.
     """
     variables = {name: value for name, value in invocation.environment.items() if name.startswith("ETCD_DR_")}
     location = invocation.options.store or variables.get("ETCD_DR_STORE", "")

@@ -1,4 +1,4 @@
-"""Detects the cluster when no configuration describes it, and reports the result in one line on standard error."""
+"""Auto-detects the cluster if none is configured, and prints a one-line summary to standard error."""
 
 from __future__ import annotations
 
@@ -69,10 +69,9 @@ def detect_for_recovery(
     stored: Sequence[MemberListEntry],
     confirm: ConfirmNodes,
 ) -> tuple[Target, NodeDiscoveryResult]:
-    """Detect all nodes of the cluster, and return the updated target and the discovery result.
+    """Detect all cluster nodes, and return the updated target and the discovery result.
 
-    `stored` is the member list that was saved with the newest snapshot. Raises NodeError, ConfigError or
-    NothingPossible.
+    `stored` is the newest snapshot's member list. Raises NodeError, ConfigError or NothingPossible on failure.
     """
     detector = _create_detector(invocation, target, context)
     if target.ssh_nodes:
@@ -107,7 +106,7 @@ def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
 
 
 def managed_cluster_error(server: DistributionServer) -> NothingPossible:
-    """Return the error that explains how to restore k3s, RKE2 or k0s, which have their own restore commands."""
+    """Return an error that directs k3s, RKE2 or k0s users to their distribution's restore command."""
     distribution = server.distribution
     steps: Sequence[str | ShellCommand]
     if distribution.token:

@@ -108,7 +108,7 @@ def watch(invocation: Invocation, options: WatchCommand) -> int:
 
 
 def _resolve_target(invocation: Invocation, location: str | None, stack: ExitStack) -> tuple[Target, bool]:
-    """Return the target to check, and whether its verification results are saved in a permanent store."""
+    """Return the target to check, and whether its verification results are persisted."""
     if location is None:
         config = invocation.config()
         if config is not None and any(cluster.watch is not None for cluster in config.clusters):

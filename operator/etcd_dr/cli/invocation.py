@@ -37,7 +37,7 @@ CONFIG_VARIABLE = "ETCD_DR_CONFIG"
 
 @dataclass(slots=True)
 class _InvocationCache:
-    """Caches values so that each is loaded, detected or requested from the user only once per command."""
+    """A per-command cache that avoids repeated loading, detection and user prompts."""
 
     is_config_loaded: bool = False
     config: Config | None = None

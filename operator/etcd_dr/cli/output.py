@@ -297,7 +297,7 @@ def draw(screen: Screen, *parts: PageElement, indent: int = 0) -> None:
 
 
 def render_to_string(screen: Screen, *parts: PageElement, indent: int = 0, is_redrawn: bool = False) -> str:
-    """Return the text that `draw` would write. If `is_redrawn` is set, lines are truncated to the screen width."""
+    """Render the page elements as a string. If `is_redrawn` is set, truncate lines to the screen width."""
     return "".join(_render_lines(screen, parts, indent=indent, is_redrawn=is_redrawn))
 
 
@@ -349,7 +349,7 @@ def _hint_lines(text: str, width: int, *, wrap_commands: bool) -> Iterator[str]:
 
 
 def _wrap_prose(text: str, width: int) -> list[str]:
-    """Return a line of prose wrapped to the width, keeping its indentation. Text in backticks stays on one line."""
+    """Word-wrap a line of text, preserving its indentation. Text in backticks is never split."""
     match = _LINE_PREFIX.match(text)
     prefix = match[0] if match else ""
     first, *rest = wrap_text(text.removeprefix(prefix), width - len(prefix), words=_WORD_OR_CODE)
@@ -421,7 +421,7 @@ def _fit_columns(natural_widths: Sequence[int], min_widths: Sequence[int], *, ma
 
 
 def _measure_columns(rows: Iterator[Sequence[StyledText]], *, columns: int) -> tuple[list[int], list[int]]:
-    """Return two lists: the width of the widest cell in each column, and the width of the widest word in each."""
+    """Return the maximum cell width and maximum word width of each column, as two lists."""
     texts = [0] * columns
     words = [0] * columns
     while batch := list(islice(rows, _BATCH_SIZE)):

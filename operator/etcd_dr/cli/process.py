@@ -2,13 +2,13 @@
 
 SIGINT, SIGTERM and SIGHUP all request a shutdown:
 
-- Long-running commands use `cancel_on_signals` to stop cooperatively. Outside that context manager, a signal raises
+- Long-running commands use `cancel_on_signals` to stop gracefully. Outside that context manager, a signal raises
   KeyboardInterrupt.
-- If a command declares a `when_stopped` hint, it has `STOP_GRACE_SECONDS` to stop. After that time, the process prints
-  an error and exits without cleaning up, so that an unresponsive store or member cannot block the shutdown. This is
-  safe because every workflow tolerates SIGKILL.
-- Commands that must clean up, such as the operator and the demo, do not declare that hint and can take as long as they
-  need to stop. A second signal raises KeyboardInterrupt.
+- Commands that set `when_stopped` must stop within `STOP_GRACE_SECONDS`. Otherwise, the process prints an error and
+  exits without cleaning up, so that an unresponsive store or member cannot block the shutdown. This is safe because
+  every workflow tolerates SIGKILL.
+- Commands that must clean up, such as the operator and the demo, leave `when_stopped` unset and have no shutdown
+  timeout. A second signal raises KeyboardInterrupt.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class StopHandler:
             timer.start()
 
     def acquire_report_lock(self) -> bool:
-        """Try to acquire the right to print the final error, and return whether the attempt succeeded.
+        """Try to acquire the lock for printing the final error. Return True on success.
 
         Only the first caller succeeds, so the error is printed only once.
         """
@@ -178,11 +178,10 @@ def override_signal_handlers(handler: Callable[[int, Any], object]) -> Iterator[
 
 @contextmanager
 def cancel_on_signals() -> Iterator[CancellationSwitch]:
-    """Yield a cancellation switch that is triggered by the first termination signal.
+    """Yield a `CancellationSwitch` that is triggered by the first termination signal.
 
-    A second signal raises KeyboardInterrupt. If a signal arrived before this context was entered, the switch is
-    triggered immediately, because a library may have suppressed the resulting KeyboardInterrupt. This function must be
-    called from the main thread.
+    A second signal raises KeyboardInterrupt. If a signal has already been received, the switch is triggered
+    immediately, in case a library suppressed that signal's KeyboardInterrupt. Must be called from the main thread.
     """
     installed = map(signal.getsignal, SIGNALS)
     outer = next((handler for handler in installed if isinstance(handler, StopHandler)), None)
@@ -194,7 +193,7 @@ def cancel_on_signals() -> Iterator[CancellationSwitch]:
 
 
 class _CancellationHandler:
-    """A signal handler that triggers a cancellation switch and notifies the process-wide handler, `outer`."""
+    """A signal handler that cancels the operation and notifies the process-wide handler."""
 
     def __init__(self, outer: StopHandler | None) -> None:
         # Deferred because `--help` and `version` must not load any adapters.

@@ -34,7 +34,7 @@ from etcd_dr.workflows.readiness.settings import report_settings
 
 @dataclass(frozen=True, slots=True)
 class WrittenReport:
-    """A monthly report and the files that it was written to. The HTML page is the last file."""
+    """A monthly report and its output files, with the HTML page listed last."""
 
     report: MonthlyReport
     signer: ReportSigner | None

@@ -105,7 +105,7 @@ def await_request(
     seconds: float,
     on_change: Callable[[RequestResource], object],
 ) -> RequestResource:
-    """Wait for up to `seconds` for the request to finish, and return its latest state.
+    """Wait up to `seconds` for the request to finish, and return its latest state.
 
     `on_change` is called for each update. Raises ResourceMissing if the request is deleted, and KubernetesError if an
     API call fails.

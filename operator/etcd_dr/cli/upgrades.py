@@ -219,9 +219,9 @@ def _collect_upgrade_facts(
 
 
 def _require_store(inspection: UpgradeInspection) -> ClusterAccess:
-    """Return the object that provides access to the store, or raise UsageError if no store is available.
+    """Return the `ClusterAccess`, or raise UsageError if no store is available.
 
-    Call this function before running the slow upgrade checks, so that the command fails early.
+    Call this before the slow upgrade checks, so that the command fails early.
     """
     if inspection.access is not None:
         return inspection.access
@@ -570,10 +570,10 @@ def _print_status(invocation: Invocation, inspection: UpgradeInspection, report:
 
 
 def _read_upgrade_status(inspection: UpgradeInspection, *, target: MinorVersion | None) -> UpgradeStatusReport:
-    """Determine the progress of an upgrade and the version that a rollback would return to.
+    """Determine an upgrade's progress and the rollback target version.
 
-    Raises AccessDenied if all running members deny access. These members are not reported as down, because such a
-    report could lead the user to stop a working cluster.
+    Raises AccessDenied if all running members deny access, because reporting them as down could lead the user to stop a
+    working cluster.
     """
     denied_endpoints = [
         observation.endpoint for observation in inspection.cluster.view.unreachable if rejects_client(observation)
@@ -619,10 +619,10 @@ def _read_upgrade_status(inspection: UpgradeInspection, *, target: MinorVersion 
 def _snapshot_if_members_match(
     inspection: UpgradeInspection, rollback_snapshot: RollbackSnapshot | None
 ) -> RollbackSnapshot | None:
-    """Return the rollback snapshot if its member list includes every responding member, or None if not.
+    """Return the rollback snapshot, or None if a responding member is missing from its member list.
 
-    A recovery assigns new IDs to all members. If the new IDs were compared with a snapshot from before the recovery,
-    the current members would be mistaken for removed members that have reappeared.
+    A recovery changes all member IDs, so comparing against a pre-recovery snapshot would incorrectly report the current
+    members as removed.
     """
     responding_ids = {format_etcd_id(status.member_id) for _, status in inspection.cluster.view.statuses}
     return rollback_snapshot if rollback_snapshot is not None and responding_ids <= rollback_snapshot.members else None
@@ -631,11 +631,10 @@ def _snapshot_if_members_match(
 def _infer_rollback_target(
     progress: UpgradeProgress, rollback_snapshot: RollbackSnapshot | None
 ) -> MinorVersion | None:
-    """Infer the etcd version to roll back to when no responding member has been upgraded yet.
+    """Infer the etcd version to roll back to when none of the reachable members were upgraded.
 
-    If a member is unreachable and the other members still run the version recorded in the rollback snapshot, the
-    unreachable member probably failed to restart after its upgrade. Returns the recorded version in that case, and None
-    in all other cases.
+    If a member is down and the others still run the rollback snapshot's etcd version, that member probably failed to
+    restart after its upgrade. Return the snapshot's version in that case, and None otherwise.
     """
     snapshot_matches = rollback_snapshot is not None and rollback_snapshot.version.major_minor == progress.new
     return progress.new if progress.unreachable and snapshot_matches else None
@@ -694,8 +693,8 @@ def _rollback_snapshot_lines(
 ) -> Page:
     """Yield the output lines that describe the rollback snapshot.
 
-    If the upgrade is complete, the lines also suggest unpinning the snapshot. This is not suggested earlier, because
-    the snapshot may be the only way to roll back.
+    A hint to unpin the snapshot is included only after the upgrade is complete, because the snapshot may be the only
+    way to roll back.
     """
     if rollback_snapshot is not None:
         is_complete = (

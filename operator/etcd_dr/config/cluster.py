@@ -266,9 +266,9 @@ class TripwireSection(Section):
 
     @model_validator(mode="after")
     def _check_window(self) -> Self:
-        """Check that `within` is at least twice as long as `interval`.
+        """Check that `within` is at least twice `interval`.
 
-        The keys must be counted at least twice in that period to detect a drop in their number.
+        Detecting a drop in the key count requires at least two samples per window.
         """
         if self.within < 2 * self.interval:
             raise ValueError(
@@ -352,8 +352,7 @@ class RetentionSection(Section):
     def _treat_zero_as_unset(cls, within: timedelta | None) -> timedelta | None:
         """Convert a `keep_within` value of zero to None, which disables the rule.
 
-        Zero also disables the other retention rules. If a zero duration were applied literally, all older snapshots
-        would be deleted.
+        This is consistent with the other retention rules. A literal zero duration would delete all older snapshots.
         """
         return within or None
 
@@ -375,7 +374,7 @@ class RetentionSection(Section):
 
 
 class HealthSection(Section):
-    """Health checks of the operator and of `etcd-dr health`."""
+    """Health checks for the operator and `etcd-dr health`."""
 
     interval: PositiveDuration = timedelta(seconds=30)
     """Time between health checks in the operator and in `health --watch`."""
@@ -454,9 +453,9 @@ class ChangesSection(Section):
     def _check_interval(cls, interval: timedelta) -> timedelta:
         """Check that the interval between change log uploads is within the supported range.
 
-        The interval has an upper limit for two reasons. If the operator crashes, the next operator process must read
-        the changes that were not uploaded before etcd compacts them. Also, if the change log is not updated within
-        `MAX_ACTIVE_LOG_AGE`, recording is reported as stopped.
+        The interval is capped for two reasons. After a crash, the operator must re-read any unsaved changes before etcd
+        compacts them. Also, recording is reported as stopped if the change log is not updated within
+        `MAX_ACTIVE_LOG_AGE`.
         """
         if not _MIN_UPLOAD_INTERVAL <= interval <= _MAX_UPLOAD_INTERVAL:
             raise ValueError(

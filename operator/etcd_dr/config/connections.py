@@ -112,8 +112,7 @@ def suggest_ipv6_brackets(url: str) -> str:
 
 
 class TalosSection(Section):
-    """Settings for connecting to the nodes of a cluster through the Talos machine API. They are named after talosctl's
-    options."""
+    """Connection settings for the Talos machine API on the cluster nodes. The names follow talosctl options."""
 
     config_file: FilePath | None = None
     """Path of the talosconfig, which is reloaded for each run. Defaults to TALOSCONFIG, then ~/.talos/config, then the
@@ -166,7 +165,7 @@ class NodeSection(Section):
 
 
 class LocalNodeSection(NodeSection):
-    """A node that was detected to be the machine that runs this command."""
+    """An auto-detected node that represents the local machine."""
 
 
 class SshSection(Section):
@@ -226,7 +225,7 @@ class SystemdSection(Section):
 
 
 class LocalSection(Section):
-    """Settings for etcd as local processes, for testing."""
+    """Settings for a local etcd test cluster."""
 
     root: FilePath
     """Directory with a subdirectory for each node that contains a `node.json` (see

@@ -1,4 +1,4 @@
-"""Exports a cluster's settings, which contain no secrets, and lists the files that they refer to."""
+"""Exports a cluster's settings and lists referenced files. The settings contain no secrets."""
 
 from __future__ import annotations
 

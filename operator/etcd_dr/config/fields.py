@@ -175,9 +175,9 @@ class Section(BaseModel):
     @field_validator("*", mode="before")
     @classmethod
     def _normalize_value(cls, value: object, info: ValidationInfo) -> object:
-        """Expand a field value that is written in shorthand, and reject it if YAML parsed it as the wrong type.
+        """Expand shorthand field values, and reject values that YAML parsed as the wrong type.
 
-        Validators in subclasses run before this validator, which allows them to split a string into a list first.
+        Subclass validators run first, so they can split a string into a list before this check.
         """
         kinds = accepted_types(cast("Hashable", cls.model_fields[info.field_name or ""].annotation))
         if value is None:
@@ -262,12 +262,12 @@ class StoreTypeSection(Section):
         return ""
 
     def url_with_settings(self, url: str, *, include_all: bool) -> str:  # noqa: ARG002 - Used by subclasses.
-        """Return the URL with the store's connection settings added to it.
+        """Add the store's connection settings to `url`.
 
-        If `include_all` is true, all other settings that the user specified are added as well.
+        If `include_all` is true, also add all other user-specified settings.
         """
         return url
 
     def with_max_timeout(self, limit: timedelta) -> Self:  # noqa: ARG002 - Used by subclasses.
-        """Return these settings with the timeout capped at `limit` for list requests and small object requests."""
+        """Return a copy that caps the timeout for listings and small-object requests at `limit`."""
         return self

@@ -38,9 +38,9 @@ _STORE_VARIABLES = {
 
 @dataclass(frozen=True, slots=True)
 class ChartSecrets:
-    """The sources of the credentials in the operator's pod.
+    """The credential sources for the operator's pod.
 
-    A field is empty if the Helm values do not specify that source.
+    A field is empty if it is not set in the Helm values.
     """
 
     file: str
@@ -122,7 +122,7 @@ def has_aws_credentials(environment: Mapping[str, str]) -> bool:
 
 
 def _sections(entries: object, key: str) -> Iterator[dict[str, Any]]:
-    """Yield the mapping under `key` in each entry. The chart accepts a list of entries or a single entry."""
+    """Yield the `key` section of each entry. `entries` can be a list or a single entry."""
     for entry in entries if isinstance(entries, list) else [entries]:
         if isinstance(entry, dict) and isinstance(entry.get(key), dict):
             yield entry[key]

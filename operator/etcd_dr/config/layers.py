@@ -479,10 +479,9 @@ def _validate_section(
 
 
 def _with_timeout(section: _Section, key: str, layer: Layer) -> _Section:
-    """Return the section with its timeout field `key` updated from the settings in `layer`.
+    """Apply the timeout overrides in `layer` to the section's `key` field, and return the result.
 
-    If `layer` sets a dial timeout, the new timeout is at least that long, because a request may have to open a
-    connection first.
+    The timeout is raised to at least the dial timeout, if set, because a request may have to open a connection first.
     """
     if "command_timeout" not in layer and "dial_timeout" not in layer:
         return section
@@ -531,10 +530,10 @@ def _with_store(
 
 
 def _with_credentials_check(target: Target, config: Config | None, environment: Mapping[str, str]) -> Target:
-    """Check that credentials for the S3 store are available on this machine, and return the target.
+    """Check that S3 credentials are available on this machine.
 
-    If the credentials exist only in the Helm chart's Secret, the returned target contains an error that prevents the
-    store from being opened.
+    If they exist only in the Helm chart's Secret, the returned target is marked so that opening its store raises an
+    error.
     """
     secrets = target.chart_secrets
     store = target.store

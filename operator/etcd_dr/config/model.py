@@ -234,8 +234,7 @@ class PageSection(Section):
 
 
 class ToolsSection(Section):
-    """Locations of external programs: etcd, etcdutl and etcdctl for each minor version in use, and age and its plugins
-    for keys that require them."""
+    """Locations of etcd, etcdutl and etcdctl per minor version, and of age and its plugins if keys need them."""
 
     directories: tuple[FilePath, ...] = ()
     """Directories to search before PATH. Each contains either the programs or unpacked etcd releases
@@ -251,8 +250,7 @@ def _make_splitter(separator: re.Pattern[str]) -> Callable[[object], object]:
 
 
 class EncryptionSection(Section):
-    """Encryption with age. Recipients (public keys) encrypt snapshots. Identities (private keys) are required only to
-    decrypt them."""
+    """Snapshots are encrypted to age recipients (public keys). Only decryption needs identities (private keys)."""
 
     enabled: bool = True
     """Encrypt snapshots. If false, anyone with access to the store can read them."""
@@ -412,10 +410,10 @@ class Config(Section):
         return self
 
     def store_of(self, cluster: ClusterSection) -> StoreSection:
-        """Return the settings of the store that etcd-dr writes to for a cluster.
+        """Return a cluster's store settings.
 
-        The store contains the cluster's snapshots or, if another tool takes the backups, their verification results.
-        Raises ValueError if the store is not specified and cannot be inferred.
+        etcd-dr writes snapshots to this store. If another tool takes the backups, it writes verification results
+        instead. Raises ValueError if the store is not specified and cannot be inferred.
         """
         if cluster.store:
             return self.store(cluster.store)
@@ -437,10 +435,9 @@ class Config(Section):
         )
 
     def store(self, name: str) -> StoreSection:
-        """Return the settings of the store with the given name.
+        """Return the settings of the named store.
 
-        The lookup cannot fail for a store that a cluster refers to, because these references are checked during
-        validation.
+        Configuration validation guarantees that every store referenced by a cluster exists.
         """
         return next(store for store in self.stores if store.name == name)
 

@@ -159,7 +159,7 @@ def _sections_in(annotation: Any) -> Iterator[type[BaseModel]]:
 
 
 def _suggest_section(section: type[BaseModel], key: str, value: object, *, is_optional: bool) -> str:
-    """Suggest the full form of a section that was written as the scalar `key: value`."""
+    """Suggest a fix for a section that was written as a scalar instead of a mapping."""
     key_prefix = "" if key.isdigit() else f"{key}: "
     if section is StoreSection and isinstance(value, str):
         return _suggest_store(key_prefix, value)
@@ -209,8 +209,8 @@ def _corrections(section: type[BaseModel], name: str, value: object) -> list[str
 def _is_likely_field(section: type[BaseModel], name: str, value: object) -> bool:
     """Return whether the user probably meant to assign `value` to the field `name`.
 
-    The value must already be valid for the field. Optional free-text fields are ruled out, because they accept any
-    string. An optional path field is considered likely only if the value contains a slash.
+    The value must be valid for the field. Optional free-text fields never match, because they accept any string.
+    Optional path fields match only if the value contains a slash.
     """
     field = section.model_fields[name]
     if field.is_required() or not isinstance(value, str):

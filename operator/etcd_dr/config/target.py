@@ -150,7 +150,7 @@ class Target:
 
     @property
     def lacks_client_certificate(self) -> bool:
-        """Whether connecting to etcd requires TLS files that the Helm chart mounts only in the operator's pod."""
+        """Whether etcd's TLS files are missing because the Helm chart mounts them only in the operator pod."""
         if self.chart_secrets is None or not self.chart_secrets.etcd_source or self.etcd is None:
             return False
         uses_tls = any(endpoint.startswith("https:") for endpoint in self.etcd.endpoints)

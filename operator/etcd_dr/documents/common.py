@@ -1,4 +1,4 @@
-"""JSON documents that several commands and the status page's API share."""
+"""JSON documents shared by several commands and the status API."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ class ManualEntryDocument(JsonDocument):
 
 
 class ManualIndexDocument(JsonDocument):
-    """The output of `etcd-dr docs` if there is no query or if several pages match."""
+    """The output of `etcd-dr docs` for an empty query or multiple matches."""
 
     pages: list[ManualEntryDocument]
 

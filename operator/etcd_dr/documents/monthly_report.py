@@ -1,4 +1,4 @@
-"""The JSON file of a monthly backup report, and the output of `etcd-dr report`."""
+"""JSON models for the monthly backup report and the `etcd-dr report` output."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from etcd_dr.errors import EtcdDrError
 
 
 class RemovalCountDocument(JsonDocument):
-    """The number of snapshots that were deleted by the same party for the same reason."""
+    """The number of deleted snapshots, grouped by who deleted them and why."""
 
     by: str
     reason: str

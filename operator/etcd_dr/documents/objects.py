@@ -1,4 +1,4 @@
-"""JSON output of the `objects` commands. `objects show` has no model, because it prints the Kubernetes object."""
+"""JSON output models for the `objects` commands, except `objects show`, which prints the object itself."""
 
 from __future__ import annotations
 

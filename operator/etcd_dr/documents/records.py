@@ -511,7 +511,7 @@ class ChangeLogComparisonDocument(JsonDocument):
 
 
 class ManifestDocument(JsonDocument):
-    """The public fields of a manifest. Verification results and space usage have their own documents."""
+    """The public fields of a manifest, excluding verification results and space usage."""
 
     version: int
     id: str

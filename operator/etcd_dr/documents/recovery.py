@@ -1,6 +1,6 @@
 """The JSON output of the `recover` and `restore` commands.
 
-`recover plan` has no document in this module, because it prints the `Plan` model directly.
+`recover plan` is not covered here, because it prints the `Plan` model directly.
 """
 
 from __future__ import annotations
@@ -235,7 +235,7 @@ class RecoveryOutcomeDocument(JsonDocument):
 
 
 class ReleasedLockDocument(JsonDocument):
-    """The output of `etcd-dr recover abort` if the recovery had not run any steps."""
+    """The output of `etcd-dr recover abort` when no recovery steps have run."""
 
     recovery_id: str
     cluster: str

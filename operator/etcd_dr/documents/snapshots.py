@@ -1,4 +1,4 @@
-"""JSON documents for a snapshot and for the other entries of a catalog."""
+"""JSON documents for snapshots and other catalog entries."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ class LoginResult(StrEnum):
 
 
 class KnownUsers(StoredRecord):
-    """The users of a database with authentication enabled, and the result of testing the configured login."""
+    """The users in an auth-enabled database, and the result of checking the configured credentials."""
 
     names: tuple[str, ...]
     """Up to 20 users that have a password, in sorted order."""
@@ -51,8 +51,7 @@ class KnownUsers(StoredRecord):
 class StoredUser:
     """A user in etcd's `authUsers` bucket.
 
-    If the user has a password, `offset` is the byte offset at which `password_hash` is stored. If the user has no
-    password, `password_hash` is empty.
+    `password_hash` is empty if the user has no password. Otherwise, `offset` is the byte offset of the hash.
     """
 
     name: str

@@ -147,7 +147,7 @@ class PartialDate:
     interpretations: tuple[tuple[int | None, int | None, int | None, int | None], ...]
 
     def matches(self, timestamp: datetime) -> bool:
-        """Return whether `timestamp` matches a possible interpretation of this date in at least one time zone."""
+        """Return whether `timestamp` could fall on this date, allowing for time zones and ambiguous formats."""
         days = [timestamp + timedelta(hours=hours) for hours in (-12, 0, 14)]
         local_dates = [(day.year, day.month, day.day, day.weekday()) for day in days]
         return any(
@@ -178,11 +178,11 @@ def time_in_name(name: str) -> NameTimestamp | None:
 def infer_utc_offsets(files: Sequence[tuple[datetime, datetime]]) -> list[timedelta]:
     """Infer the UTC offset of the timestamp in each file name by comparing it with the modification time.
 
-    `files` lists one series of backups in chronological order. Each item contains the timestamp from the name,
-    interpreted as UTC, and the file's modification time. If an offset cannot be determined, it is returned as zero.
+    `files` contains (name timestamp parsed as UTC, modification time) pairs for one backup series, oldest first.
+    Unknown offsets default to zero.
 
-    An offset is accepted if two neighboring files yield the same value. This rules out files that were copied at the
-    same time, because their modification times are close together while the timestamps in their names are far apart.
+    An offset is accepted only if two consecutive files agree on it. This rules out files that were copied in bulk,
+    whose modification times are nearly identical regardless of their names.
     """
     offsets = [_offset_between(named_at, modified_at) for named_at, modified_at in files]
     steady = [
@@ -219,8 +219,8 @@ def _neighbor_offset(
 ) -> timedelta | None:
     """Return the UTC offset of the previous or next file, depending on `step`, or None if it is unknown.
 
-    A neighbor is skipped if its name has nearly the same timestamp as the file at `index`. Such a neighbor cannot
-    confirm an offset, because both files would yield the same wrong offset if they had been copied at the same time.
+    Neighbors whose file name timestamp is within `_MIN_NEIGHBOR_GAP` of the current file's are skipped. If such files
+    were copied together, they would agree on an incorrect offset.
     """
     others = range(index + step, len(files) if step > 0 else -1, step)
     return next(
@@ -229,11 +229,11 @@ def _neighbor_offset(
 
 
 def infer_utc_offsets_from_dates(files: Sequence[tuple[datetime, datetime]]) -> list[timedelta]:
-    """Infer the UTC offset of each file in a backup series whose file names contain a date but no time.
+    """Infer the UTC offset of each file in a backup series with date-only file names.
 
-    In time zones behind UTC, the modification time of an evening backup can fall on the day after the date in its name.
-    A file that was copied later can show the same difference. The difference is therefore treated as a UTC offset only
-    if the previous or next backup also has a plausible modification time and was written at a different time.
+    West of UTC, an evening backup's modification date can be one day later than the date in its name. Copying a file
+    later has the same effect. To rule out a bulk copy, an offset is inferred only if an adjacent backup has a distinct
+    modification time that is also consistent with its name.
     """
     last_modified = {
         day: max(modified_at for _, modified_at in day_files) for day, day_files in groupby(files, key=itemgetter(0))
@@ -259,9 +259,9 @@ def _may_be_same_local_day(day: datetime, modified_at: datetime) -> bool:
 
 
 def series_key(name: str) -> str:
-    """Return the file name with its numbers, month names and weekday names replaced by a placeholder.
+    """Return a key for grouping the files of a backup series.
 
-    All files in the same backup series produce the same result, so it can be used to group them.
+    The key is the file name with numbers, months and weekdays replaced by a placeholder.
     """
     return re.sub(rf"\d+|(?<![a-z]){_MONTH}|{_WEEKDAY}", "0", name, flags=_FLAGS)
 
@@ -292,7 +292,7 @@ def _partial_dates(text: str) -> Iterator[PartialDate]:
 
 
 def time_in_folders(folders: Sequence[str]) -> NameTimestamp | None:
-    """Return the timestamp in the names of a file's parent folders, or None.
+    """Parse a timestamp from a file's parent folder names, or return None.
 
     `folders` is ordered from outermost to innermost, and the innermost match is used. A date can be in a single name,
     as in `2020-10-15T15:35:35Z-000001/`, or span several names, as in `2024/01/31/`.
@@ -352,7 +352,7 @@ def _month_number(name: str) -> int:
 
 
 def _possible_dates(match: re.Match[str]) -> list[datetime]:
-    """Return the valid dates that result from reading the match as day-month-year and as month-day-year."""
+    """Parse the regex match as both day-month-year and month-day-year, and return the valid dates."""
     first = int(match[1] or match[4])
     second = int(match[3] or match[5])
     return sorted({day for pair in ((first, second), (second, first)) if (day := _valid_date(int(match[6]), *pair))})
@@ -425,9 +425,9 @@ class ParsedBackupName:
     advice: str = ""
 
     def with_utc_offset(self, utc_offset: timedelta) -> ParsedBackupName:
-        """Return a copy in which `taken_at` is interpreted as local time at the given UTC offset.
+        """Return a copy with `taken_at` interpreted as local time at the given UTC offset.
 
-        The time is unchanged if it is already exact or if `is_approximate` is set.
+        Has no effect if the time zone is already known or the time is approximate.
         """
         if self.taken_at is None or not self.assumption or self.is_approximate or not utc_offset:
             return self

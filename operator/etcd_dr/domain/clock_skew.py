@@ -1,8 +1,8 @@
 """Computes and formats the age of recorded timestamps, allowing for clock skew.
 
-Use these functions instead of subtracting a recorded time from the current time. A timestamp that is at most
-`MAX_CLOCK_SKEW` in the future is treated as the current time. If a timestamp is further in the future, a clock must be
-wrong. In that case, the age of the timestamp and all values derived from it are treated as unknown.
+Use these functions instead of subtracting timestamps directly. A timestamp up to `MAX_CLOCK_SKEW` in the future is
+treated as the current time. Anything later indicates a clock error, so the age and any derived values are treated as
+unknown.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ def correct_for_clock_skew(recorded_at: datetime, *, stored_at: datetime, now: d
 
 
 def diagnose_clock_skew(recorded_at: datetime, *, oldest_other: datetime | None, now: datetime) -> str:
-    """Return a message that explains which clock is probably wrong when a snapshot is dated in the future.
+    """Explain which clock is probably wrong when a snapshot has a future timestamp.
 
-    `oldest_other` is the time of the oldest of the other snapshots. If that time is also in the future, the local clock
+    `oldest_other` is the earliest timestamp among the remaining snapshots. If it is also in the future, the local clock
     is probably behind.
     """
     if oldest_other is None or is_in_future(oldest_other, now=now):

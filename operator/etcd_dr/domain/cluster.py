@@ -121,11 +121,11 @@ class MemberStatus:
         return self.leader_id == self.member_id and self.leader_id != 0
 
     def revision_lag(self, other: MemberStatus) -> int:
-        """Return the number of revisions by which this member lags behind `other`.
+        """Return how many revisions this member is behind `other`.
 
-        If this member has applied fewer Raft entries than `other`, the result is capped at the difference in entries,
-        because a revision bump increases the revision without any writes. If this member is not behind in Raft entries,
-        the result is not capped, because a lower revision then means that the members' data has diverged.
+        If this member has applied fewer Raft entries, the result is capped at the difference in applied entries,
+        because a revision bump increases the revision without any writes. Otherwise, a lower revision indicates
+        diverged data, and the result is not capped.
         """
         revisions = other.revision - self.revision
         entries = other.raft_applied_index - self.raft_applied_index

@@ -40,7 +40,7 @@ class ClusterMatch(Enum):
 
 
 class ClusterFingerprint(StoredRecord):
-    """A fingerprint that distinguishes the cluster from other clusters."""
+    """A fingerprint that identifies a cluster."""
 
     namespaces: tuple[str, ...] = ()
     """For each Kubernetes cluster in the database, 16 bytes of the digest of the UID of the `kube-system` namespace.
@@ -68,7 +68,7 @@ class ClusterFingerprint(StoredRecord):
     def compare(self, other: ClusterFingerprint, *, cluster: str, records_at: RecordLookup) -> ClusterMatch:
         """Determine whether this fingerprint and `other` belong to the same cluster.
 
-        `records_at` must look up records in the database from which `other` was computed.
+        `records_at` must read from the other fingerprint's database.
         """
         uids = set(self.namespaces)
         other_uids = set(other.namespaces)

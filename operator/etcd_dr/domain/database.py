@@ -150,10 +150,10 @@ class DatabasePeek:
 
 @dataclass(frozen=True, slots=True)
 class DatabaseStatus:
-    """Statistics and metadata of a database in which every record could be read.
+    """Statistics and metadata for a fully readable database.
 
-    The hash, revision and size match the output of `etcdutl snapshot status` exactly. The "total keys" in that output
-    is `record_count` for etcd 3.4 and 3.5, and `live_key_count` for 3.6 and later.
+    The hash, revision and size match `etcdutl snapshot status` exactly. Its "total keys" value corresponds to
+    `record_count` on etcd 3.4 and 3.5, and to `live_key_count` on 3.6 and later.
     """
 
     status_hash: int

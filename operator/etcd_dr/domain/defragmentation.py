@@ -1,4 +1,4 @@
-"""Stored records of defragmentations."""
+"""Stored defragmentation records."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _MAX_DURATION = timedelta(minutes=30)  # The record is unsigned, so its duration
 
 
 class Defragmentation(StoredRecord):
-    """One defragmentation of one member."""
+    """A member defragmentation run."""
 
     member: str
     member_id: str
@@ -46,10 +46,9 @@ class Defragmentation(StoredRecord):
 
 
 class MaintenanceRecord(StoredRecord):
-    """This record is written before and after each member is defragmented.
+    """A record written before and after each member is defragmented.
 
-    It is not signed, because a forged record can do no more than delay snapshots, recoveries and other
-    defragmentations.
+    It is not signed, because a forged record can only delay snapshots, recoveries and other defragmentations.
     """
 
     version: Literal[1] = 1

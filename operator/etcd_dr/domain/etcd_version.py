@@ -1,4 +1,4 @@
-"""The features and known bugs of etcd releases, and the choice of compatible etcd binaries."""
+"""Lists the features and known bugs of etcd releases, and selects compatible binaries."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def choose_version(
 
 
 def without_etcd_variables(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment without the variables that etcd's programs read as flags, such as `ETCD_NAME`."""
+    """Return the environment without etcd's configuration variables, such as `ETCD_NAME`."""
     filtered = {
         name: value for name, value in environ.items() if not name.startswith(("ETCD_", "ETCDCTL_", "ETCDUTL_"))
     }

@@ -76,7 +76,7 @@ class ClusterLayout:
         return "/".join(parts) + "/"
 
     def signing_path(self, key: str) -> str:
-        """Return the object's path in the form that is included in its signature.
+        """Return the object path that is used for signing.
 
         The path consists of the cluster name and the relative key, so it does not depend on the store's prefix.
         """
@@ -93,7 +93,7 @@ class ClusterLayout:
 
     @property
     def index(self) -> str:
-        """The key of the catalog index, which saves readers from downloading every manifest."""
+        """The key of the catalog index, which avoids the need to download every manifest."""
         return f"{self.root}index"
 
     @property
@@ -152,5 +152,5 @@ class ClusterLayout:
         return f"{self.root}changes/"
 
     def recording(self, snapshot_id: SnapshotId) -> str:
-        """Return the prefix of the change log segments whose recording started at this snapshot."""
+        """Return the key prefix for the change log recording that starts at this snapshot."""
         return f"{self.changes}{snapshot_id}/"

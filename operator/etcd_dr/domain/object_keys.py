@@ -112,8 +112,8 @@ class ParsedObjectKey(NamedTuple):
 class ClusterKeys:
     """The part of the etcd keyspace that belongs to one Kubernetes cluster.
 
-    If `prefix` is None, each key is assumed to have a standard prefix or a prefix of one segment. `nested_prefixes`
-    lists the prefixes of other clusters that are located under `prefix`.
+    If `prefix` is None, the prefix is inferred from each key. Keys under `nested_prefixes` belong to other clusters and
+    are excluded.
     """
 
     prefix: str | None = None
@@ -221,11 +221,10 @@ def detect_cluster_prefixes(live_keys: Iterable[bytes]) -> tuple[str, ...]:
 
 
 def possible_prefixes(key: bytes, known_prefixes: Collection[bytes]) -> Iterator[bytes]:
-    """Yield the prefixes of a key that could be the prefix of a Kubernetes cluster, shortest first.
+    """Yield the candidate Kubernetes cluster prefixes for a key, shortest first.
 
-    Cluster prefixes can be nested, as in `/k8s` and `/k8s/eu/prod`. The search therefore continues past a prefix in
-    `known_prefixes`, until it reaches a segment that names a resource or an API group. The caller may add to
-    `known_prefixes` during iteration.
+    Prefixes can be nested, as in `/k8s` and `/k8s/eu/prod`, so the search continues after a match in `known_prefixes`
+    until it reaches a resource or API group name. The caller may add to `known_prefixes` during iteration.
     """
     segments = key.split(b"/")
     is_nested = False

@@ -32,7 +32,7 @@ def decode_varint(raw: bytes | memoryview, offset: int) -> tuple[int, int]:
 
 @dataclass(slots=True)
 class ProtobufMessage:
-    """The fields of a protobuf message by number. If a field is repeated, its last value is used."""
+    """A protobuf message's fields, keyed by number. For repeated fields, the last value wins."""
 
     integers: dict[int, int] = field(default_factory=dict)
     byte_strings: dict[int, bytes] = field(default_factory=dict)

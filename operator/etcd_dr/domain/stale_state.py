@@ -2,12 +2,12 @@
 
 - An API server stores its address under `masterleases` with a 15-second lease. An address without a lease never expires
   and keeps receiving a share of in-cluster requests. A running API server rewrites its address within 10 seconds.
-- A webhook with `failurePolicy: Fail` and no working backend rejects all matching writes, including the writes that
-  would restart its backend.
+- A webhook with `failurePolicy: Fail` and no working backend rejects all matching writes, including those needed to
+  restart its backend.
 - Node objects may describe machines that no longer exist. Only control-plane nodes are recorded.
 
-Names read from a store are untrusted, so they are validated before they are used in commands. Every manifest includes
-these records, so the code that decodes objects to collect them is in a separate module, `domain/objects/inventory.py`.
+Names read from a store are untrusted, so they are validated before use in commands. Because every snapshot manifest
+depends on this module, object decoding is kept separately in `domain/objects/inventory.py`.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ def parse_masterlease_address(key: str) -> str:
 
 
 def _filter_address_keys(value: Any) -> tuple[str, ...]:
-    """Filter out all values that are not `masterleases` keys.
+    """Return only the `masterleases` keys.
 
-    A recovery deletes these keys, so a forged manifest must not be able to list any other key.
+    A recovery deletes the returned keys, so this stops a forged manifest from deleting other data.
     """
     keys = value if isinstance(value, list | tuple) else ()
     return tuple(key for key in keys if isinstance(key, str) and parse_masterlease_address(key))[:MAX_STALE_ENTRIES]
@@ -87,9 +87,8 @@ def is_kubernetes_name(text: str) -> bool:
 def delete_nodes_hint(names: Iterable[str] = ()) -> str:
     """Return a hint with the kubectl command that deletes the given nodes.
 
-    If there are no valid names, the command contains a placeholder. The command specifies `--kubeconfig`, because the
-    current context may point to the wrong cluster. If the snapshot came from another cluster, that cluster may still
-    have nodes with the same names.
+    A placeholder is used if none of the names is valid. The command specifies `--kubeconfig`, because the current
+    context may point to another cluster with the same node names, such as the snapshot's source cluster.
     """
     arguments = " ".join(filter(is_kubernetes_name, names)) or "NAME"
     return hint(

@@ -43,7 +43,7 @@ def raft_members_in_log(lines: Iterable[str], *, own_id: int) -> RaftMembers | N
 
 
 class ActualRole(StrEnum):
-    """The actual role of a member that a member list describes incorrectly."""
+    """A member's actual role when it differs from the member list."""
 
     REMOVED = "removed"
     """The member is listed but no longer belongs to the cluster."""
@@ -55,7 +55,7 @@ class ActualRole(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class MisrecordedMember:
-    """A member that a database lists incorrectly. `name` is empty if the member never started."""
+    """A member with an incorrect database record. `name` is empty if the member never started."""
 
     id: int
     name: str
@@ -76,7 +76,7 @@ class MisrecordedMember:
 
 
 class RoleEvidence(StrEnum):
-    """The source of the evidence that contradicts a member's listed role as voter or learner."""
+    """The data source showing that a member is incorrectly listed as a voter or learner."""
 
     METRICS = "metrics"
     """The member's `etcd_server_is_learner` metric, which reflects the raft log."""
@@ -86,7 +86,7 @@ class RoleEvidence(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RoleMismatch:
-    """A member whose role as voter or learner is wrong in the live member list. `member` is the incorrect entry."""
+    """A member whose role (voter or learner) is incorrect in the live member list."""
 
     member: Member
     evidence: RoleEvidence
@@ -125,13 +125,12 @@ class StoredMembers:
         return cls(listed, frozenset(removed_ids), raft if is_current else None, own_id)
 
     def misrecorded(self, live: Iterable[Member] | None = None) -> tuple[MisrecordedMember, ...]:
-        """Return the members that the database lists incorrectly, in the order in which they are stored.
+        """Return the members that are recorded incorrectly in the database, in storage order.
 
-        `live` is the running cluster's member list at the time the database was read. If the membership may have
-        changed during the read, concatenate the lists from before and after it, so that a discrepancy is reported only
-        if both lists show it.
+        `live` is the running cluster's member list when the database was read. If membership may have changed during
+        the read, pass the old and new lists concatenated. An entry is then reported only if it conflicts with both.
 
-        If the database does not list the member that owns it, its list is unreliable and the result is empty.
+        If the local member is missing from the database, the stored list is unreliable and the result is empty.
         """
         if self.own_id is not None and all(member.id != self.own_id for member in self.members):
             return ()

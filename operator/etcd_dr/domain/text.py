@@ -46,8 +46,7 @@ def format_duration(length: timedelta) -> str:
 def format_prose_duration(length: timedelta) -> str:
     """Format a duration for use in a sentence, with at most two units, such as `2 h 5 min` or `41 s`.
 
-    Durations under ten minutes include seconds, so that a measured time does not appear equal to a slightly different
-    recovery objective.
+    Durations under ten minutes include seconds, so that rounding does not hide a narrowly missed recovery objective.
     """
     seconds = max(length.total_seconds(), 0.0)
     if seconds < 10:
@@ -106,7 +105,7 @@ def join_host_port(host: str, port: int | str) -> str:
 
 
 def mask_host(text: str, host: str) -> str:
-    """Return the text with `HOST` in place of a host, so that messages about different hosts can be compared."""
+    """Replace `host` with the placeholder `HOST`, so that messages about different hosts can be compared."""
     return re.sub(rf"(?<![\w.-]){re.escape(host)}(?![\w-]|\.\w)", "HOST", text) if host else text
 
 
@@ -126,9 +125,9 @@ def collapse_whitespace(message: str) -> str:
 
 
 def as_utf8(body: bytes) -> bytes:
-    """Convert text with a byte order mark to UTF-8 without the mark. Any other data is returned unchanged.
+    """If the data starts with a byte order mark (BOM), strip the BOM and convert the data to UTF-8.
 
-    PowerShell writes UTF-16 for `age-keygen > key.txt`, and Notepad adds a byte order mark to UTF-8.
+    PowerShell writes UTF-16 for `age-keygen > key.txt`, and Notepad adds a BOM to UTF-8 files.
     """
     if body.startswith(codecs.BOM_UTF8):
         return body[len(codecs.BOM_UTF8) :]

@@ -1,4 +1,4 @@
-"""The limits that health and snapshot checks compare measurements with."""
+"""Thresholds for health and snapshot checks."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ class Thresholds:
     """How long mixed minor versions are treated as an upgrade in progress before they cause a warning."""
 
     def is_fragmented(self, status: MemberStatus, *, quota: float | None) -> bool:
-        """Return whether defragmenting a member reclaims enough space to justify blocking it. `quota` is in bytes."""
+        """Return whether defragmentation would free enough space to justify the downtime. `quota` is in bytes."""
         if status.db_in_use_bytes is None:
             return False
         reclaimable_bytes = status.db_size_bytes - status.db_in_use_bytes

@@ -43,8 +43,8 @@ Sizes are in bytes and include the stored revision, key and value.
 class UsageRow:
     """The space usage of one key prefix.
 
-    `is_rest` is true if the row excludes longer prefixes that have their own rows. `etcd_prefix` is None if the keys do
-    not belong to a Kubernetes cluster.
+    `is_rest` is true if the totals exclude sub-prefixes that are listed separately. `etcd_prefix` is None for
+    non-Kubernetes keys.
     """
 
     prefix: str
@@ -60,7 +60,7 @@ class UsageRow:
 
 @dataclass(frozen=True, slots=True)
 class UsageTable:
-    """The space usage of a database, with the largest prefixes first and the remainder last."""
+    """Database space usage by key prefix, largest first, followed by an "(other)" row."""
 
     rows: tuple[UsageRow, ...]
     total: UsageRow
@@ -99,7 +99,7 @@ class UsageTable:
 
 @dataclass(frozen=True, kw_only=True)
 class StoredUsage:
-    """The largest key prefixes of a database."""
+    """The key prefixes using the most space."""
 
     # `Manifest` validates these fields. A dataclass keeps pydantic out of `snapshot status` and its worker processes.
     rows: tuple[str, ...]
@@ -119,7 +119,7 @@ class StoredUsage:
 
     @property
     def table(self) -> UsageTable | None:
-        """The parsed rows, or None if they are not in the format that this release writes."""
+        """The parsed rows, or None if their format is unsupported."""
         parsed = [match.groups() for match in map(_ROW.fullmatch, self.rows[:MAX_USAGE_ROWS]) if match]
         if len(parsed) != len(self.rows):
             return None
@@ -147,11 +147,11 @@ class Usage:
         return self.with_names().table
 
     def with_names(self) -> StoredUsage:
-        """Return the usage of the largest key prefixes, including namespaces and other user-chosen names."""
+        """Return the sizes of the largest key prefixes, keeping user-defined names such as namespaces."""
         return self._summarize(self.prefixes, has_names=True)
 
     def without_names(self) -> StoredUsage:
-        """Return the usage without user-chosen names, so that it is safe to store in an unencrypted manifest."""
+        """Return a copy with user-defined names removed, which is safe to store in an unencrypted manifest."""
         return self._summarize(_aggregate(self.prefixes, BUILT_IN_FOLDERS), has_names=False)
 
     def _summarize(self, prefixes: Mapping[bytes, UsageCounts], *, has_names: bool) -> StoredUsage:
@@ -185,9 +185,9 @@ def usage_details_hint(table: UsageTable | None, *, revision: int) -> str:
 
 
 def select_prefixes_to_count(sample: Mapping[bytes, int]) -> set[bytes]:
-    """Select the key prefixes that may be large enough to appear in the usage table, and their parents.
+    """Select the key prefixes that may use enough space to appear in the usage table, plus their parents.
 
-    `sample` maps the folders of the sampled keys to their sizes in bytes.
+    `sample` maps each sampled key prefix to its size in bytes.
     """
     sizes = Counter(sample)
     for depth in range(max((folder.count(b"/", 1) for folder in sizes), default=0), 0, -1):

@@ -1,6 +1,6 @@
-"""Translate pydantic validation errors into messages for users.
+"""Translates pydantic validation errors into user-facing messages.
 
-A message never repeats the invalid value, because the value may be a secret.
+Messages never include the invalid value, because it may be a secret.
 """
 
 from __future__ import annotations

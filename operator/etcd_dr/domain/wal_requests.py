@@ -1,7 +1,7 @@
-"""Parses the requests in etcd's write-ahead log that can affect keys.
+"""Parses key-modifying requests in etcd's write-ahead log.
 
-The data of an entry is an etcdserverpb.InternalRaftRequest (raft_internal.proto), and the nested requests are defined
-in rpc.proto. An invalid request is treated as writing nothing.
+Each entry's payload is an etcdserverpb.InternalRaftRequest (raft_internal.proto), and the nested requests are defined
+in rpc.proto. Invalid requests are treated as no-ops.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ _MAX_TXN_DEPTH = 8
 class WalPut(NamedTuple):
     """A request to write a key.
 
-    The value stays in the WAL file, and is represented by its offset, its size and its Python `hash`. If the key keeps
-    its current value, `size_bytes` is -1. If the key keeps its current lease, `lease` is None.
+    Only the value's WAL offset, size and Python `hash` are kept in memory. `size_bytes` is -1 if the request preserves
+    the existing value, and `lease` is None if it preserves the existing lease.
     """
 
     key: bytes
@@ -92,7 +92,7 @@ class CompareResult(IntEnum):
 
 
 class WalCompare(NamedTuple):
-    """A transaction condition. If the condition compares a value, `operand` is the hash of that value."""
+    """A transaction condition. For value comparisons, `operand` is a hash of the value."""
 
     key: bytes
     target: int

@@ -62,9 +62,9 @@ class _Dumper(yaml.SafeDumper):
         return analysis
 
     def determine_block_hints(self, text: str) -> str:
-        """Return the indicators for a block scalar, adding the indentation if the text starts with a tab.
+        """Return the block scalar header, with an indentation indicator if the text starts with a tab.
 
-        go-yaml rejects a block that starts with a tab and has no indentation indicator.
+        go-yaml rejects a leading tab without that indicator.
         """
         hints: str = super().determine_block_hints(text)
         return f"{self.best_indent}{hints}" if text.startswith("\t") else hints

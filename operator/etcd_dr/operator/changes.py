@@ -1,14 +1,14 @@
 """Continuous recording of a cluster's changes (see docs/concepts/point-in-time-recovery.md).
 
-`ChangeRecording` runs in its own thread and chooses the starting point. `RecordingSession` reads from one member at a
-time for as long as the history is continuous. A second thread uploads the changes (operator/segments.py).
+`ChangeRecording` runs in its own thread and chooses the starting revision. `RecordingSession` reads from one member at
+a time until it encounters a break in the history. A second thread uploads the changes (operator/segments.py).
 
-- Only the leader replica records changes. It checks its leadership periodically instead of reserving the lease, so the
-  lease can be handed over at any time.
+- Only the leader replica records changes. It periodically checks that it is still the leader, and never blocks a lease
+  handover.
 - If leases are unavailable, the previous leader continues to record. Another replica takes over if the stored change
   log stops growing.
-- Recording resumes at the end of the stored log. If etcd no longer has the next revisions, or its history has diverged
-  from the log, the gap is reported. Recording then restarts from a snapshot, which is taken immediately if necessary.
+- Recording resumes at the end of the stored log. If etcd has compacted the required revisions or diverged from the log,
+  a gap is reported. Recording then restarts from a snapshot, which is taken immediately if necessary.
 - Received changes are buffered on disk and passed to `ChangeDigests` before the session switches to another member.
 - Reading pauses while the disk or the upload buffer is full. The unread changes remain available in etcd.
 """
@@ -59,11 +59,10 @@ _STOP_SECONDS = 5.0
 class RecordingStart:
     """The position at which a recording starts or resumes.
 
-    Attributes:
-    - `end` is the last recorded position, and `until` is its time. If `end` is None, reading starts at the next
+    - `end` and `until` are the last recorded position and timestamp. If `end` is None, recording starts at the next
       revision, or at the oldest available revision if `includes_history` is set.
-    - `base_id` identifies the base snapshot. It is None if a snapshot still has to be found or taken.
-    - `base_at` is the time of the base snapshot. It is set only for a new recording.
+    - `base_id` identifies the base snapshot, or is None if there is none yet.
+    - `base_at` is the base snapshot's timestamp. It is set only for a new recording.
     """
 
     end: RecordedEnd | None = None
@@ -84,7 +83,7 @@ class RecordingStart:
 class ChangeRecording(BackgroundLoop):
     """The background thread that records a cluster's changes.
 
-    Changes that are not uploaded within a few seconds of shutdown are read from etcd again by the next leader.
+    On shutdown, uploads have a few seconds to finish. The next leader rereads any remaining changes from etcd.
     """
 
     def __init__(
@@ -203,10 +202,10 @@ class RecordingSession:
         self._has_reported_start = False
 
     def record(self) -> RecordingStart | None:
-        """Record changes until the recording must stop or restart.
+        """Record changes until stopped or a restart is needed.
 
-        Return the new starting point, or None to resume at the end of the stored log. Raises RevisionUnavailable if
-        etcd no longer has the next revision.
+        Returns the restart position, or None to resume at the end of the stored log. Raises RevisionUnavailable if etcd
+        no longer has the next revision.
         """
         retry_seconds = _MIN_RETRY_SECONDS
         self._uploader.add(self._writer)
@@ -320,8 +319,8 @@ class RecordingSession:
     def _find_oldest_revision(self) -> int:
         """Return the oldest revision from which recording can start.
 
-        The revision must still exist in etcd, and can be at most half of `MAX_CATCH_UP_REVISIONS` behind the current
-        revision. The other half is reserved for revisions that are written before reading starts.
+        The revision must still exist in etcd and be within `MAX_CATCH_UP_REVISIONS / 2` of the current revision. This
+        leaves headroom for writes that occur before recording starts.
         """
         with self._recording.feeds.open_feed(self._endpoint, since=None, deadline=_DEADLINE_SECONDS) as feed:
             newest = feed.initial_position.revision

@@ -1,9 +1,9 @@
-"""The controller that provides the operator's jobs for one cluster.
+"""The controller for one cluster's operator jobs.
 
 - Every replica checks the cluster's health and reads the snapshot catalog. Jobs that write to the store or put load on
   a member run only on the leader (see ports/operator.py).
-- The verification job holds the deletion lock while it reads a snapshot, so that the snapshot cannot be deleted. If
-  that lock is held, retention is postponed so that waiting for the lock does not delay a new snapshot.
+- The verification job holds a lock that prevents a snapshot from being deleted while it is read. Retention is postponed
+  instead of waiting for this lock, so that new snapshots are not delayed.
 - If a job fails, the failure is published on the status board, counted and logged. The process and the other jobs keep
   running.
 """

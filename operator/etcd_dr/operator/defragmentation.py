@@ -2,8 +2,8 @@
 
 - The leader replica defragments one member at a time, based on the last health check. If no member needs
   defragmentation, the job makes no requests.
-- The job holds the locks that prevent snapshots and key counts from running. It is postponed while a snapshot is
-  running. If a snapshot becomes due, it waits only until the current member is defragmented.
+- The job takes locks that block snapshots and key counting. It is postponed while a snapshot is running. A snapshot
+  that becomes due waits only until the current member is defragmented.
 - A postponed run does not count as a failure. The reason is exported as a metric, and is logged when it changes.
 - If the NOSPACE alarm is still active when no member needs defragmentation, an error is logged once.
 """

@@ -31,7 +31,7 @@ class _PlaintextCopy:
 
 
 class OperatorDrillRunner:
-    """Runs the restore drills of one cluster. This class is thread-safe, and errors from `drill_restore` propagate."""
+    """Runs a cluster's restore drills. This class is thread-safe. Errors from `drill_restore` are propagated."""
 
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope

@@ -36,10 +36,9 @@ def build_app(
     storez: Callable[[], HttpProbeResponse],
     pod_template_digest: str = "",
 ) -> Any:
-    """Build the ASGI application that serves the metrics and the probes.
+    """Build the ASGI application that serves metrics and health probes.
 
-    Probe responses include `pod_template_digest` in a header, so that `helm test` can identify the pods of the revision
-    that it is testing.
+    Probe responses include `pod_template_digest` in a header, so that `helm test` can tell updated pods from old ones.
     """
     headers = {"Pod-Template-Digest": pod_template_digest} if pod_template_digest else {}
 

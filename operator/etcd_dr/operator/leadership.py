@@ -2,12 +2,12 @@
 
 - One thread renews the leases once per retry period. Other threads read the cached election state without blocking. A
   leadership term expires after a fixed time, so a process that was suspended cannot act on an expired lease.
-- If no election round succeeds for a full lease duration, the process enters *survival mode* until a round succeeds
-  again. In this mode, it may run urgent work for every cluster, and replicas coordinate through the store.
-- A lease is released at shutdown or at another replica's request, but only when no work is running.
-- If a replica cannot use the store (operator/store_check.py), it does not request leases from other replicas, and
-  acquires only leases that no other replica wants. This prevents a misconfigured pod in a stalled rollout from taking
-  over a cluster from a working pod.
+- If leader election keeps failing for a full lease duration, the process enters *survival mode* until it succeeds
+  again. In this mode, it may run urgent jobs for every cluster, and replicas coordinate through the store.
+- A lease is released at shutdown or at another replica's request, but only when no jobs are running.
+- A replica that cannot access the store (operator/store_check.py) never requests a lease handover, and acquires only
+  uncontested leases. This prevents a misconfigured pod in a stalled rollout from taking over a cluster from a working
+  pod.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class LeaseHolder:
         """Prevents new work on a cluster from starting while its lease is being handed over to another replica."""
 
     def on_term_started(self, cluster: str, fencing: int) -> None:
-        """Handle the start of a term. This hook runs in the election thread and must not block or raise."""
+        """Called when leadership is acquired. Runs in the election thread and must not block or raise."""
 
     def on_term_finished(self, cluster: str, reason: str) -> None:
         """Handle the end of a term. This hook runs in the election thread and must not block or raise."""
@@ -110,9 +110,9 @@ class LeaseHolder:
             self._stepping_down.add(cluster)
 
     def renew_and_balance(self) -> None:
-        """Run one election round, which renews, hands over and acquires leases.
+        """Run one election round to renew, hand over and acquire leases.
 
-        Expired leadership terms are closed even if the round fails with KubernetesError.
+        Expired leadership terms end even if the round fails with KubernetesError.
         """
         self._deferred_error = None
         try:
@@ -234,10 +234,9 @@ class LeaseHolder:
                     self.on_term_started(candidacy.cluster, self.fencing(candidacy.cluster) or 0)
 
     def _write(self, record: LeaseRecord) -> bool:
-        """Write a lease, and return False if the write conflicted or was rejected.
+        """Write a lease. Return False on a conflict or if the write is rejected.
 
-        The lease duration is measured from the time when the request was sent. Raises ApiUnreachable if the API does
-        not respond.
+        The lease duration starts when the request is sent. Raises ApiUnreachable if the API does not respond.
         """
         if self.exchange is not None and record.holder == self.replica_name:
             record = replace(record, status=self.exchange.publish(record.cluster))
@@ -262,7 +261,7 @@ class LeaseHolder:
 
 
 class _TermSwitch(CancellationSwitch):
-    """Cancels the work of one leadership term. It also reports cancellation when the process shuts down."""
+    """A cancellation signal that fires when a leadership term ends or the process shuts down."""
 
     def __init__(self, process: Cancellation) -> None:
         super().__init__()
@@ -291,8 +290,8 @@ class _OpenTerm(Term):
 class LeaseLeadership(LeaseHolder):
     """Implements `Leadership` with Kubernetes Leases.
 
-    `check_schedule` is called for a cluster when this process becomes its leader, and for all clusters when survival
-    mode starts. Call `start` and `stop` from the same thread.
+    `check_schedule` is called for a cluster when this process acquires its lease, and for all clusters on entering
+    survival mode. Call `start` and `stop` from the same thread.
     """
 
     check_schedule: Callable[[str], object]
@@ -386,7 +385,7 @@ class LeaseLeadership(LeaseHolder):
         return any(term.cluster == cluster for term in self._open_terms)
 
     def _cancel_superseded_terms(self) -> None:
-        """Cancel running work on clusters that now have another leader, which may be doing the same work."""
+        """Cancel work on clusters that have a new leader, to avoid duplicating it."""
         with self._lock:
             terms = [term for term in self._open_terms if term.fencing is not None]
         for term in terms:
@@ -423,7 +422,7 @@ class LeaseLeadership(LeaseHolder):
 
 
 class SoleLeadership:
-    """Implements `Leadership` for a single replica, which always leads every cluster."""
+    """`Leadership` for a single replica, which is always the leader for all clusters."""
 
     mode = LeadershipMode.SOLE
     unavailable_reason = ""

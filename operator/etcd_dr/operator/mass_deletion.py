@@ -75,8 +75,8 @@ class MassDeletionDetector:
     def check_before_retention(self, term: Term) -> SnapshotId | None:
         """Check for a mass deletion immediately, so that retention does not delete the last good snapshot.
 
-        The usual rate limit does not apply. If that snapshot could not be pinned because the store is full, returns its
-        ID so that the caller can keep it. Returns None in all other cases.
+        This check is not rate-limited. If the store is too full to pin that snapshot, its ID is returned so that the
+        caller can keep it. Otherwise, None is returned.
         """
         with self._mutex:
             if self._settings is not None and not self._is_checking:  # a running check can itself trigger retention

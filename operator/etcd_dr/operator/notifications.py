@@ -106,9 +106,7 @@ class NotificationSender:
             self._loop.wake()
 
     def evaluate(self) -> datetime | None:
-        """Queue the notifications that are due, and return the time of the next evaluation or None if none is
-        needed.
-        """
+        """Queue the notifications that are due, and return the next evaluation time, if any."""
         now = self._clock.now()
         check_times = []
         for state in self._board.all():
@@ -134,7 +132,7 @@ class NotificationSender:
         return min((at for at in check_times if at is not None), default=None)
 
     def _conditions_of(self, state: ClusterState) -> tuple[Finding, ...]:
-        """Return the findings about a cluster that can trigger a notification.
+        """Return the cluster findings that can trigger a notification.
 
         The result is cached, because scanning a large snapshot catalog is slow.
         """

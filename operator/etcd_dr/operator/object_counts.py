@@ -28,14 +28,13 @@ _RecordT = TypeVar("_RecordT")
 
 
 class SnapshotObjectCounter:
-    """Counts the Kubernetes objects in a snapshot's unencrypted file while the snapshot is being uploaded.
+    """Counts the Kubernetes objects in the unencrypted snapshot file during upload.
 
-    Counting takes about 1 s of CPU time per 300 MB. If counting fails, the error is logged and the snapshot is not
-    affected.
+    Counting takes about 1 s of CPU time per 300 MB. Errors are logged and do not affect the snapshot.
 
-    The counts are kept only in memory, because storing them would expose namespace names from an encrypted snapshot.
-    The first snapshot after a restart therefore cannot be compared with earlier counts. For that snapshot, the
-    namespaces that lost the most objects are determined from the deletions in its revision history.
+    The counts are kept only in memory, because storing them would leak namespace names from an encrypted snapshot. The
+    first snapshot after a restart therefore has no baseline, so its revision history is used to find the namespaces
+    with the most deletions.
     """
 
     def __init__(self, scope: ClusterScope, context: Context) -> None:

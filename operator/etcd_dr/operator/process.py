@@ -236,10 +236,9 @@ class OperatorProcess:
     def readyz(self) -> HttpProbeResponse:
         """Return the response to the readiness probe.
 
-        The pod becomes ready when every cluster has been checked, at least one cluster could be queried, and every
-        store is usable. This prevents a pod with missing certificates or a misconfigured store from replacing a working
-        pod. If a cluster or store fails later, the pod stays ready, and the failure is reported through health findings
-        and alerts.
+        The pod becomes ready once all clusters have been checked, at least one has responded, and all stores are
+        usable. This prevents a pod with missing certificates or a misconfigured store from replacing a working pod.
+        Later cluster or store failures do not affect readiness, and are reported through health findings and alerts.
         """
         states = self.board.all()
         checks = {cluster: controller.store_check for cluster, controller in self.controllers.items()}
@@ -371,9 +370,9 @@ class OperatorProcess:
             self._add_job(work, trigger, job=f"{cluster}/again", pool="snapshots", max_instances=_MAX_JOB_INSTANCES)
 
     def _dispatch_check(self, cluster: str) -> None:
-        """Check whether a cluster's scheduled snapshot is due, and take it if so.
+        """Take a cluster's scheduled snapshot if it is due.
 
-        If the cluster is unreachable, the work runs in a separate thread pool so that it does not delay other clusters.
+        Unreachable clusters are handled in a separate thread pool so that they do not delay other clusters.
         """
         report = self.board.of(cluster).report
         if report is None or not report.is_unreachable:

@@ -128,9 +128,9 @@ class RecoveryController:
             loop.stop()
 
     def reconcile(self, cluster: str) -> None:
-        """Perform the next action for each recovery request of a cluster.
+        """Reconcile a cluster's recovery requests.
 
-        If `cluster` is empty, this method instead rejects the requests that refer to unsupported clusters.
+        If `cluster` is an empty string, reject new requests for unsupported clusters instead.
         """
         for request in sorted(self.watch.resources(), key=lambda request: request.created_at):
             with suppress(ResourceConflict, ResourceMissing):  # the watch will deliver the newer state
@@ -333,8 +333,8 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
     def _plan(self, session: RecoverySession) -> Plan:
         """Assess the cluster, and save a recovery plan for the user to approve.
 
-        If `spec.hold` is set, pod scheduling is blocked first. The details in the resource's status are updated after
-        each step, so they are available even if planning fails.
+        If `spec.hold` is set, pod scheduling is blocked first. The resource's status is updated incrementally, so
+        partial results are available even if planning fails.
         """
         choice = parse_plan_choice(RecoveryPlanOptions(**self._spec.plan_options))
         require_tls_verification(session.target)
@@ -460,7 +460,7 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
         return replace(status, claimed_by=self._parts.holder, started_at=started_at or self._clock.now())
 
     def _publish_progress(self, plan: Plan, entry: JournalEntry) -> None:
-        """Publish a journal entry in the status. API errors are ignored, so that the recovery continues."""
+        """Write a journal entry to the resource status. API errors do not stop the recovery."""
         with self.lock, suppress(KubernetesError):
             self._entries.append(entry)
             self._details = self._details.replace(**progress_fields(plan, self._entries))

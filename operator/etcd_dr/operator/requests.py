@@ -1,13 +1,12 @@
 """The controller for EtcdSnapshot and EtcdDrill resources, which request snapshots and drills.
 
 One thread reconciles the resources, and a worker pool runs the requests. Reconciliation runs after every change to a
-resource. It also runs every few seconds to handle expired TTLs, leadership changes and results that could not be
-written.
+resource. It also runs every few seconds to handle expired TTLs, leadership changes and failed status updates.
 
-- Only the replica that leads a cluster runs the cluster's requests and mirrors its snapshots as resources. Any replica
-  can reject a request for an unknown cluster.
-- A process claims a request with a conditional status update. This prevents the request from being started twice,
-  whether by a second process or because of a stale cache.
+- Only a cluster's leader replica runs its requests and mirrors its snapshots as resources. Any replica can reject a
+  request for an unknown cluster.
+- A process claims a request with a conditional status update, so the request never starts twice, even with concurrent
+  processes or a stale cache.
 - A process writes a result only if it still holds the claim. During an API outage, it keeps the result in memory. If
   the process exits, another process determines the outcome from the store.
 - Scheduled backups do not depend on this module. Failed operations are logged and retried.
@@ -89,10 +88,10 @@ class RequestDependencies:
 
 
 class RequestWatch(BackgroundLoop):
-    """Lists and watches one kind of custom resource, and keeps the resources in a cache.
+    """Lists, watches and caches one kind of custom resource.
 
-    The result of each list request includes all earlier writes. Failed API requests are retried with backoff.
-    `on_change` is called after every cache update and must not block.
+    List requests are strongly consistent. Failed API requests are retried with backoff. `on_change` is called after
+    every cache update and must not block.
     """
 
     def __init__(self, kind: RequestKind, parts: RequestDependencies, *, on_change: Callable[[], None]) -> None:
@@ -117,7 +116,7 @@ class RequestWatch(BackgroundLoop):
     def request_stop(self) -> None:
         """Signal the thread to stop, and interrupt the current watch.
 
-        A request cannot be interrupted until the API server has started to respond.
+        The watch cannot be interrupted until the API server starts responding.
         """
         super().request_stop()
         with self._lock:
@@ -518,10 +517,9 @@ class RequestController:
             self._runner.record_error(request, error)  # retry later, since only the store may have the outcome
 
     def _finish(self, request: RequestResource, action: RequestAction) -> None:
-        """Delete an expired request, or record the outcome of a request that an exited process left unfinished.
+        """Delete an expired request, or record the outcome of an interrupted request.
 
-        Only the replica that leads the request's cluster does this. If the cluster is unknown, any replica may delete
-        the request.
+        Runs only on the cluster's leader replica. If the cluster is unknown, any replica may delete the request.
         """
         controller = self._parts.controllers.get(request.cluster)
         leadership = self._parts.leadership.work(request.cluster) if controller is not None else nullcontext(True)

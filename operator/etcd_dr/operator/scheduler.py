@@ -89,7 +89,7 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
 
 
 class CronSlotTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has no type hints
-    """A trigger that fires at each time in a cron schedule, after the jitter delay for that time."""
+    """An APScheduler trigger that fires on a cron schedule, with jitter."""
 
     __slots__ = ("schedule",)
 

@@ -53,7 +53,7 @@ _MAX_SNAPSHOT_BACKOFF_SECONDS = 900.0
 class SegmentUploader(BackgroundLoop):
     """The background thread that uploads buffered changes.
 
-    Changes that are still buffered when the thread stops are read from etcd again by the next recording.
+    Changes still buffered when the thread stops are refetched from etcd when recording resumes.
     """
 
     def __init__(self, scope: ClusterScope, runs: SnapshotRunner, status: RecordingStatus) -> None:
@@ -202,7 +202,7 @@ class SegmentUploader(BackgroundLoop):
     ) -> None:
         """Set the base snapshot of a recording, and update the recording status.
 
-        `until` and `revision` are the time and revision up to which the store already contains the cluster's data.
+        `until` and `revision` are the latest time and revision that are already backed up.
         """
         writer.set_base(base_id, previous=previous)
         self._next_search_at = -inf
@@ -213,11 +213,10 @@ class SegmentUploader(BackgroundLoop):
         self._status.update(recording_id=base_id, covered_until=until, revision=revision)
 
     def _find_base_snapshot(self, first: RecordedBatch) -> Snapshot | None:
-        """Return the earliest snapshot that can serve as the base of a recording, or None if there is none.
+        """Return the earliest usable base snapshot for a change log recording, or None.
 
-        The snapshot must have been taken after the recording started, which ensures that both come from the same
-        cluster history. A snapshot from a few seconds earlier is also accepted, so that the scheduled snapshot taken at
-        operator startup can be used.
+        The snapshot must have been taken after recording started, so that it shares the log's cluster history. A
+        tolerance of a few seconds allows the scheduled snapshot taken at operator startup to be used.
         """
         since = first.since - _BASE_TIME_TOLERANCE
         for snapshot in usable_bases(self._scope.read_catalog()):
@@ -240,7 +239,7 @@ def _continues_log(end: RecordedEnd, first: RecordedBatch, *, last: int) -> bool
 
 
 class RecordingStatus:
-    """Tracks the state of change recording and publishes it on the status board. This class is thread-safe."""
+    """Tracks and publishes the status of the change recorder. This class is thread-safe."""
 
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope

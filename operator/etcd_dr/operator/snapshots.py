@@ -1,19 +1,17 @@
 """Scheduled and on-demand snapshots of one cluster, including retries and retention.
 
 - When a trigger fires, the operator checks the store to determine whether a snapshot is due
-  (domain/snapshots/schedule.py). As a result, repeated checks do not duplicate snapshots, and restarts do not skip
-  them.
-- Only one snapshot runs at a time. If a trigger fires during a snapshot, the check is repeated a few seconds later.
+  (domain/snapshots/schedule.py). This prevents duplicate snapshots, and missed snapshots after a restart.
+- Only one snapshot runs at a time. If a trigger fires during a snapshot, the check is retried a few seconds later.
 - A drill normally tests a stored snapshot. If the operator cannot decrypt that snapshot, the drill tests an unencrypted
   copy of the next snapshot.
-- If a verification or drill is running, retention waits a few seconds and is then postponed. This avoids blocking the
+- Pruning is postponed if a running verification or drill does not finish within a few seconds. This avoids blocking the
   snapshot threads, which all clusters share.
-- If the store is full, retention runs and the write is retried once, so that a full store does not stop backups
-  permanently.
-- The replica that holds the lease takes the snapshot. It also writes a claim to the store, which guarantees one
-  snapshot per scheduled time even if the replica lost the lease while it was paused (workflows/snapshots/slots.py).
-- If leases are unavailable, the other replicas wait for the previous leader to take the snapshot. They wait briefly if
-  the store supports conditional writes, and for the full lifetime of a claim if it does not.
+- If the store is full, it is pruned and the write is retried once, so that backups do not stop permanently.
+- The lease holder takes the snapshot. It also claims the schedule slot in the store, which guarantees one snapshot per
+  slot even if the lease expires while the process is paused (workflows/snapshots/slots.py).
+- If leases are unavailable, the other replicas wait for the previous leader to take the snapshot. The wait is short if
+  the store supports conditional writes. Otherwise, it equals the claim TTL.
 """
 
 from __future__ import annotations
@@ -167,11 +165,10 @@ class SnapshotRunner:
         return snapshot
 
     def drill_on_demand(self, term: Term, origin: SnapshotRunOrigin, *, selector: str) -> DrillOutcome:
-        """Run a restore drill on the snapshot that `selector` specifies.
+        """Run a restore drill on the selected snapshot.
 
-        If the selector is `fresh`, a new snapshot is taken. If the selector is empty, the latest verified snapshot is
-        used, or a new snapshot is taken if the operator cannot decrypt that one. Errors from the snapshot or the drill
-        are raised to the caller.
+        If `selector` is `fresh`, a new snapshot is taken. An empty selector uses the latest verified snapshot if the
+        operator can decrypt it, or a new snapshot otherwise. Snapshot and drill errors propagate to the caller.
         """
         ports = self._scope.tools(term.cancellation)
         if selector != "fresh":
@@ -241,8 +238,8 @@ class SnapshotRunner:
     def _claim_and_save(self, run: DueRun, schedule: CronSchedule, term: Term) -> datetime | None:
         """Claim a scheduled run and take its snapshot.
 
-        Returns None if the snapshot was taken. If the run is left to another replica, returns the time at which to
-        check the schedule again.
+        Returns None on success. If another replica is responsible for the run, returns the time of the next schedule
+        check.
         """
         scope = self._scope
         now = self._scope.now()
@@ -379,9 +376,9 @@ class SnapshotRunner:
         return catalog.last_taken_at(now=self._scope.now())
 
     def _record_failure(self, error: EtcdDrError | None, schedule: CronSchedule) -> datetime | None:
-        """Record that a scheduled snapshot failed, and return the time at which to retry it.
+        """Record that a scheduled snapshot failed, and return the next retry time.
 
-        Without this retry, a failed daily snapshot would not be attempted again until the next day.
+        Without retries, a failed daily snapshot would not be attempted again until the next day.
         """
         if error is None or isinstance(error, Cancelled):
             return None
@@ -412,8 +409,8 @@ class SnapshotRunner:
     def _free_space(self, term: Term, *, is_saving: bool) -> tuple[RetentionOutcome | None, bool]:
         """Free up space in the store by deleting incomplete uploads and expired snapshots.
 
-        Returns the retention outcome and whether any space was freed. If nothing could be deleted, this method does
-        nothing for about the next minute, because the change log uploader would trigger it again every few seconds.
+        Returns the retention outcome and whether any space was freed. If nothing was deleted, further calls are skipped
+        for about a minute, because the change log uploader retries every few seconds.
         """
         scope = self._scope
         now = self._scope.context.clock.monotonic
@@ -481,7 +478,7 @@ class SnapshotRunner:
     def _is_store_full(self, error: EtcdDrError) -> bool:
         """Return whether an out-of-space error means that the store is full.
 
-        If the store is a local directory, this includes errors about temporary files on the same file system.
+        For a directory store, failures to write temporary files on the same file system also count.
         """
         section = self._scope.target.require_store().directory
         if isinstance(error, StoreFull) or section is None:

@@ -1,4 +1,4 @@
-"""Synchronize a standby replica's view of a cluster with the leader's (see domain/operator/leader_status.py)."""
+"""Synchronize cluster state from the leader to a standby replica (see domain/operator/leader_status.py)."""
 
 from __future__ import annotations
 
@@ -68,10 +68,10 @@ class StatusExchange:
         self._previous[cluster] = status
 
     def _needs_refresh(self, state: ClusterState, status: LeaderStatus) -> bool:
-        """Return whether the leader's status indicates that this replica should read the store again.
+        """Return whether this replica should reread the store.
 
-        The status includes a digest of the store's contents. The store is read only once each time that digest changes,
-        because a replica with different settings may never compute the same digest as the leader.
+        The leader publishes a digest of the store's contents. A refresh happens only once per digest change, because a
+        replica with different settings may never compute a matching digest.
         """
         previous = self._previous.get(state.cluster, LeaderStatus())
         if not status.can_read_store:

@@ -130,7 +130,7 @@ class StoreCheck:
 
 
 def find_snapshot_problem(state: ClusterState, *, now: datetime) -> Failure | None:
-    """Return a problem that prevents snapshots even though the store passed its check, or None."""
+    """Return any problem that prevents taking snapshots despite a successful store check."""
     if state.terms.is_external:
         return None
     if state.failures and state.last_failure is not None:

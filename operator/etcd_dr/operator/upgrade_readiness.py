@@ -25,10 +25,9 @@ _RESTARTED = "the member was restarted after its node was inspected"
 class UpgradeReadinessJob:
     """Evaluates whether a cluster is ready for the next minor version of etcd. This class is thread-safe.
 
-    The readiness report is updated after each health check. If node access is configured, a separate job inspects the
-    nodes every six hours. It also runs after a member restarts, because a restart can invalidate the results. If a node
-    cannot be accessed, only a warning is reported, because the operator's pod often lacks the credentials for the
-    configured nodes.
+    The report is updated after each health check. If node access is configured, the nodes are inspected every six hours
+    and after each member restart, which can invalidate earlier results. An inaccessible node causes only a warning,
+    because the operator's pod often lacks node credentials.
     """
 
     def __init__(self, scope: ClusterScope) -> None:
@@ -91,7 +90,7 @@ class _NodeInspectionResults:
 
 
 def _describe_member(row: ListedMember, nodes: _NodeInspectionResults) -> MemberUpgradeFacts:
-    """Return the information about a member that the upgrade check needs.
+    """Return the member details needed for the upgrade check.
 
     The results of the last node inspection are included, unless the member has restarted since then.
     """

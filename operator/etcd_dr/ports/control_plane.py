@@ -38,9 +38,8 @@ Write = Callable[[bytes], object]
 class MemberFiles(Protocol):
     """Read-only, lock-free access to the files of a running or stopped member.
 
-    Files are identified by their names in `member/snap` or the WAL directory. The timeout that was specified when the
-    files were opened applies to all calls together. A failed call raises NodeError if the node is accessed through a
-    shell, or EtcdError if it is accessed through Talos.
+    File names are relative to `member/snap` or the WAL directory. All calls share one deadline, which is set when this
+    object is created. Failures raise NodeError for shell access, or EtcdError on Talos.
     """
 
     @property
@@ -58,9 +57,8 @@ class MemberFiles(Protocol):
     def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
         """Search WAL files for `V2_MARKERS`, and return the offset of the last match in each file.
 
-        The result is in file order and omits files without a match. An offset is None if it is unknown. If an
-        implementation cannot search the files faster than the caller could read them, it returns every file as a
-        possible match.
+        The result is in file order and omits files without a match. Unknown offsets are None. Implementations that
+        cannot search efficiently report every file as a possible match.
         """
 
 
@@ -79,13 +77,13 @@ class InspectableNode(Protocol):
 
         Raises an error only if the node is unreachable.
 
-        If the files of a running etcd were deleted, this method also recreates its directories, empty. Without those
-        directories, etcd would exit within 30 seconds, and the deleted files that it still has open would be lost.
+        If etcd's data was deleted while it was running, this method also recreates the directory structure. Otherwise,
+        etcd would exit within 30 seconds, and the deleted files that it still has open would be lost.
         """
 
 
 class InspectableControlPlane(Protocol):
-    """The nodes of a cluster in configuration order, for inspection only."""
+    """Read-only access to a cluster's nodes, in the configured order."""
 
     @property
     def platform(self) -> str:
@@ -96,7 +94,7 @@ class InspectableControlPlane(Protocol):
 
 
 class Node(InspectableNode, Protocol):
-    """A control-plane node that a recovery can modify. The owner must close it."""
+    """A control-plane node that a recovery can modify. Close it after use."""
 
     def free_disk_bytes(self, *, deadline: float) -> int | None:
         """Return the free space on the data directory's file system, or None if it is unknown.
@@ -122,7 +120,7 @@ class Node(InspectableNode, Protocol):
         """Start only the components that write to etcd directly. Their dependents stay stopped until `lift_fence`."""
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
-        """Return the last log lines of a component. `name` is one of the names that `fence_writers` returned."""
+        """Return the tail of a component's log. `name` must be a name returned by `fence_writers`."""
 
     def restart_kubelet(self, *, deadline: float) -> bool:
         """Restart the kubelet so that it reloads its state. Returns False if the platform has no kubelet.
@@ -140,8 +138,7 @@ class Node(InspectableNode, Protocol):
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
         """Stop etcd, prevent it from restarting, and wait for its process to exit.
 
-        Returns whether etcd was running or was configured to run. Repeated calls return the same result as the first
-        call.
+        Returns whether etcd was running or configured to run before the first call to this method.
         """
 
     def is_etcd_running(self, *, deadline: float) -> bool: ...
@@ -149,17 +146,17 @@ class Node(InspectableNode, Protocol):
     def start_etcd(
         self, *, recovery_id: str, joins: Mapping[str, Sequence[str]] | None = None, deadline: float
     ) -> None:
-        """Start etcd and wait until its process exists, without checking that it serves requests.
+        """Start etcd and wait for the process to appear, without checking readiness.
 
-        `joins` maps the names of all members, including this member, to their peer URLs. If `joins` is given, etcd is
-        configured to join that cluster. These settings remain until `restore_launch_settings` is called, but etcd
-        ignores them once it has data. They are not applied if etcd is already running, so stop etcd first.
+        To join a cluster, pass `joins`, which maps every member name (including this one) to its peer URLs. Stop etcd
+        first, or `joins` has no effect. The join settings persist until `restore_launch_settings` is called, but etcd
+        ignores them once it has data.
 
-        If etcd is configured with --force-new-cluster, this method raises NodeFault instead of starting it.
+        Raises NodeFault without starting etcd if --force-new-cluster is set.
         """
 
     def restore_launch_settings(self, *, recovery_id: str, deadline: float) -> None:
-        """Restore etcd's launch settings from before this recovery. They take effect at the next start.
+        """Revert this recovery's changes to etcd's launch settings, effective at the next start.
 
         Stop etcd first, because the kubelet restarts a static pod when its manifest changes.
         """
@@ -173,9 +170,8 @@ class Node(InspectableNode, Protocol):
     def read_database(self, write: Write, *, deadline: float) -> None:
         """Stream the raw `member/snap/db` file to `write`, without a checksum trailer.
 
-        Normally, etcd must be stopped first. However, do not stop etcd if its files were deleted while it was running.
-        In that case, this method streams the deleted file that etcd still has open, which is the last copy on this
-        node.
+        Stop etcd first, unless its files were deleted while it was running. In that case, leave etcd running: its open
+        file is the node's last copy, and this method streams that file.
         """
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
@@ -204,7 +200,7 @@ class Node(InspectableNode, Protocol):
         """
 
     def member_files(self, *, deadline: float) -> MemberFiles:
-        """Open the files of this node's member for reading. All reads must finish within `deadline` seconds."""
+        """Open this node's etcd data files for reading. All reads must finish within `deadline` seconds."""
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes | None:
         """Return the contents of a file on the node, or None if it does not exist."""
@@ -265,17 +261,17 @@ class ControlPlane(InspectableControlPlane, Protocol):
         """
 
     def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
-        """Unblock pod scheduling, and return the names of the pods that were waiting to be scheduled.
+        """Unblock pod scheduling, and return the names of the pods that were pending.
 
-        Running members are not restarted. If any pod is waiting and `starts_waiting` is false, scheduling stays
-        blocked, because a waiting pod may have no data and could bootstrap an empty cluster.
+        Running members are not restarted. If any pod is pending, scheduling stays blocked unless `starts_waiting` is
+        set, because the pod may have no data and could bootstrap an empty cluster.
         """
 
     def close(self) -> None: ...
 
 
 class DiagnosableNode(Protocol):
-    """A node from which `etcd-dr doctor` collects diagnostics. The owner must close it."""
+    """A node that `etcd-dr doctor` can inspect. The caller must close it after use."""
 
     @property
     def name(self) -> str: ...
@@ -315,8 +311,7 @@ class TalosNode(Protocol):
     def etcd_members(self, *, local: bool, deadline: float) -> tuple[Member, ...]:
         """Return the etcd members, sorted by ID.
 
-        If `local` is true, the list comes from this node's own member. If it is false, the list can come from any
-        member that has quorum.
+        If `local` is true, query the member on this node. Otherwise, any member with quorum may respond.
         """
 
     def etcd_alarms(self, *, deadline: float) -> tuple[Alarm, ...]: ...
@@ -373,7 +368,7 @@ class TalosAdmin(TalosNode, Protocol):
         """
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
-        """Wipe the given system partitions, reboot, and return the actor ID of the resulting Talos events.
+        """Wipe the given system partitions, reboot, and return the operation's Talos actor ID.
 
         Raises AssertionError if `labels` is empty, because Talos would wipe the entire disk, including the machine
         configuration.
@@ -384,7 +379,7 @@ class TalosAdmin(TalosNode, Protocol):
     def remove_member(self, member_id: int, *, deadline: float) -> None: ...
 
     def defragment(self, *, deadline: float) -> None:
-        """Defragment the member, which serves no requests until it finishes. Requires only os:operator."""
+        """Defragment the member, which is unavailable meanwhile. Requires the os:operator role."""
 
     def disarm_alarms(self, *, deadline: float) -> None:
         """Disarm all alarms in the cluster, because Talos cannot disarm a single alarm. Requires only os:operator."""

@@ -1,4 +1,4 @@
-"""The operations that are needed to find the nodes of a cluster. None of them changes anything."""
+"""Read-only operations for discovering a cluster's nodes."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ class NodeInspector(Protocol):
         """Inspect the local machine, or return None if it has no readable etcd static pod or systemd unit."""
 
     def inspect(self, node: DiscoveredNode) -> DiscoveredNode:
-        """Log in to a node, read how etcd is set up there, and return the node with that information.
+        """Log in to a node and return the node object updated with its etcd configuration.
 
-        If the setup cannot be read, the returned node contains the error instead.
+        If the configuration cannot be read, the result contains the error instead.
         """
 
     def members_on_disk(self, node: DiscoveredNode) -> Sequence[Member]:

@@ -53,15 +53,14 @@ class SnapshotChunk:
 class SnapshotStream(Protocol):
     """A single-use stream of snapshot chunks.
 
-    The stream keeps a read transaction open on the member, so always exit its context promptly.
+    The stream holds a read transaction open on the member, so keep the `with` block short.
 
     - The request is sent when iteration starts. Chunks arrive in order, and errors are the same as for `EtcdMember`.
-    - `stall_deadline` limits the wait for each message. `total_deadline` limits the time since the stream was created,
-      including the time that the caller spends processing chunks. Both are in seconds, and MemberTimeout is raised if
-      either is exceeded.
+    - `stall_deadline` is the per-message timeout. `total_deadline` runs from stream creation and includes the caller's
+      processing time. Both are in seconds, and MemberTimeout is raised if either is exceeded.
     - The content is not validated here, because the snapshot pipeline validates it for all sources.
-    - It is always safe to exit the context or to call `cancel` from another thread. After that, any pending or new read
-      from the stream raises Cancelled.
+    - It is always safe to leave the `with` block or to call `cancel` from another thread. Pending and subsequent reads
+      then raise Cancelled.
     """
 
     def __enter__(self) -> Self: ...
@@ -99,13 +98,13 @@ class EtcdMember(Protocol):
     def endpoint(self) -> str: ...
 
     def pin(self, member_id: int | None) -> None:
-        """Send all later requests only to the given member, even through a load balancer or after reconnecting.
+        """Pin the connection to the given member, even behind a load balancer and across reconnects.
 
-        Call this method before any request that is meant for a specific member, and pass None to remove the
-        restriction. The method itself performs no I/O.
+        Call this method before any member-specific request. Pass None to unpin. The method itself performs no I/O.
 
-        If the member cannot be reached through the endpoint, later requests are not sent and raise MemberUnreachable
-        with the reason `wrong-member`. If the endpoint is a gRPC proxy, they raise EtcdError with the reason `proxy`.
+        If the member cannot be reached through the endpoint, subsequent requests fail before being sent, raising
+        MemberUnreachable with the reason `wrong-member`. If the endpoint is a gRPC proxy, they raise EtcdError with the
+        reason `proxy`.
         """
 
     def status(self, *, deadline: float) -> MemberStatus: ...
@@ -113,8 +112,8 @@ class EtcdMember(Protocol):
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         """Return the members, sorted by ID.
 
-        etcd 3.4 ignores `linearizable` and always responds locally. Raises EtcdError with the reason `proxy` if a gRPC
-        proxy lists itself instead of the members.
+        etcd 3.4 ignores `linearizable` and uses its local state. Raises EtcdError with the reason `proxy` if the
+        response lists a gRPC proxy instead of members.
         """
 
     def alarms(self, *, deadline: float) -> tuple[Alarm, ...]:
@@ -227,7 +226,7 @@ class EtcdAdmin(Protocol):
         """
 
     def defragment(self, *, deadline: float) -> None:
-        """Defragment the member, which serves no requests until it finishes."""
+        """Defragment the member. It cannot serve requests in the meantime."""
 
     def put(self, key: bytes, value: bytes, *, deadline: float) -> int:
         """Write a key and return the new revision.
@@ -248,9 +247,9 @@ class EtcdAdmin(Protocol):
         """Count the keys on this member at `revision`, where 0 means the current revision."""
 
     def sample_keys(self, keys: Sequence[bytes], *, revision: int = 0, deadline: float) -> dict[bytes, bytes]:
-        """Return the serialized `mvccpb.KeyValue` of each given key that exists on this member at `revision`.
+        """Read keys from this member at `revision` as serialized `mvccpb.KeyValue`s, skipping missing keys.
 
-        Revision 0 means the current revision. `deadline` applies to all reads together.
+        Revision 0 means the current revision. All reads share one `deadline`.
         """
 
     def close(self) -> None: ...
@@ -278,10 +277,10 @@ class MemberProbe(Protocol):
         """
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
-        """Return the certificate that a TLS port presents, even if the certificate fails verification.
+        """Return the certificate presented on a TLS port, even if it fails verification.
 
-        The certificate is labeled with `role`. The result is an `etcd.tls` failure if the port does not use TLS or
-        rejects the client before presenting a certificate. An `http://` URL is not probed.
+        The certificate is labeled with `role`. Returns an `etcd.tls` failure if the server does not use TLS or rejects
+        the client before presenting a certificate. `http://` URLs are not probed.
         """
 
     def addresses(self, url: str) -> tuple[str, ...]:
@@ -292,7 +291,7 @@ class MemberProbe(Protocol):
 
 
 class KeyHistory(Protocol):
-    """The key versions that a database copy or a live member retains.
+    """The MVCC history of a database copy or a live member.
 
     The history consists of the state at `compact_revision` and every later change up to `revision`.
     """
@@ -310,14 +309,14 @@ class KeyHistory(Protocol):
         """Yield the keys that currently exist."""
 
     def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
-        """Return the version of each key at its requested revision, omitting keys that did not exist then.
+        """Return each key as of its requested revision, omitting keys that did not exist at that revision.
 
         Raises RevisionUnavailable if a revision was compacted.
         """
 
 
 class DatabaseHistory(KeyHistory, Protocol):
-    """The key history of a database copy, which also supports scanning all live records."""
+    """A `KeyHistory` backed by a database copy. It can also scan all live records."""
 
     def live(self) -> Iterator[tuple[bytes, memoryview]]:
         """Yield each live key with its raw record (see `KeyVersion.parse`), most recently modified first."""
@@ -330,9 +329,9 @@ class HistoryConnector(Protocol):
     def endpoints(self) -> Sequence[str]: ...
 
     def history(self, endpoint: str, *, deadline: float) -> AbstractContextManager[KeyHistory]:
-        """Open a member's history up to its current revision.
+        """Open a member's key history up to its current revision.
 
-        `deadline` applies to each request. Opening and reading the history raise the same errors as `EtcdMember`.
+        `deadline` is a per-request timeout. This call and later reads raise the same errors as `EtcdMember`.
         """
 
 
@@ -383,7 +382,7 @@ class ChangeFeed(Protocol):
 
     @property
     def initial_position(self) -> ClusterPosition:
-        """The cluster's position just before the watch was opened."""
+        """The revision and Raft state before the watch was opened."""
 
     def __iter__(self) -> Iterator[ReceivedChanges]: ...
 
@@ -395,7 +394,7 @@ class ChangeFeed(Protocol):
         """
 
     def granted_seconds(self, lease_id: int, *, deadline: float) -> int:
-        """Return the TTL that a lease was granted with, or 0 if the lease no longer exists.
+        """Return a lease's original TTL, or 0 if the lease no longer exists.
 
         Raises the same errors as `EtcdMember.status`.
         """
@@ -406,9 +405,10 @@ class ChangeFeed(Protocol):
 
 class ChangeFeeds(Protocol):
     def open_feed(self, endpoint: str, *, since: int | None, deadline: float) -> AbstractContextManager[ChangeFeed]:
-        """Open a feed that starts at revision `since`, inclusive, or at the next revision if `since` is None.
+        """Open a change feed starting at revision `since` (inclusive), or at the next revision if it is None.
 
-        If `since` is the compact revision, some or all of its events may be missing. `deadline` applies only to opening
-        the feed. In addition to the errors of `ChangeFeed`, this raises AccessDenied if the user cannot read all keys,
-        and EtcdError with the reason `learner` if the member is a learner.
+        Events at the compaction revision may be missing. `deadline` applies only to opening the feed.
+
+        Raises AccessDenied if the user cannot read all keys, and EtcdError with the reason `learner` if the member is a
+        learner. See `ChangeFeed` for other errors.
         """

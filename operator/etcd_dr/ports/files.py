@@ -1,12 +1,11 @@
 """Protocols for local files, scratch space and recovery journals.
 
 - Files are readable only by their owner, because they can contain unencrypted databases.
-- Scratch files are always removed when their context exits. `sweep` removes files that killed processes left behind,
-  but never files that are in use.
-- Journals are append-only. Repeating an identical write succeeds, so that a caller can safely retry if a response is
-  lost.
-- If the disk is full, or a quota or file size limit is exceeded, LocalStorageFull is raised with the directory in
-  `subject` and the sizes in `context`. All other failures raise FileUnreadable.
+- Scratch files are always removed at the end of the `with` block. `sweep` removes files left by killed processes and
+  skips files in use.
+- Journals are append-only. Writes are idempotent, so a caller can safely retry if a response is lost.
+- If the disk is full, or a quota or file size limit is exceeded, methods raise LocalStorageFull, which reports the
+  directory (`subject`) and byte counts (`context`). All other failures raise FileUnreadable.
 """
 
 from __future__ import annotations
@@ -33,12 +32,12 @@ class ScratchFile(Protocol):
 
     @property
     def path(self) -> Path:
-        """A path at which the file can be opened for reading until its context exits."""
+        """A readable path to the file, valid only inside the `with` block."""
 
     def append(self, data: bytes | bytearray | memoryview) -> None: ...
 
     def read_at(self, offset: int, count_bytes: int) -> bytes:
-        """Return `count_bytes` bytes from `offset`, or fewer at the current end of the file."""
+        """Read `count_bytes` bytes at `offset`, or fewer if EOF is reached."""
 
 
 class ScratchSpace(Protocol):
@@ -55,11 +54,11 @@ class ScratchSpace(Protocol):
 
 
 class PartialFile(Protocol):
-    """A file that appears at its destination only when it is committed. Finish it with either `commit` or `abort`."""
+    """A file that appears at its destination only on commit. Callers must call `commit` or `abort`."""
 
     @property
     def path(self) -> Path:
-        """The temporary path, at which the file can be read and modified until `commit`."""
+        """The file's temporary path, readable and writable until `commit` is called."""
 
     def write(self, data: bytes | bytearray | memoryview) -> None: ...
 
@@ -97,7 +96,7 @@ def atomic_file(
 
 
 def check_new_directory(directory: Path) -> None:
-    """Raise UsageError unless the path is an empty directory or a new path in an existing directory."""
+    """Raise UsageError unless the path is an empty directory, or is absent but its parent exists."""
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise UsageError(
             "the destination already exists and is not an empty directory",
@@ -114,10 +113,10 @@ def check_new_directory(directory: Path) -> None:
 
 class ScratchDirectories(Protocol):
     def open(self, *, expected_bytes: int) -> AbstractContextManager[Path]:
-        """Create a directory that is removed when the context exits.
+        """Create a temporary directory for the `with` block.
 
-        Raises LocalStorageFull if there is no space for `expected_bytes` plus a margin, or if the disk fills up inside
-        the context.
+        Raises LocalStorageFull if there is no space for `expected_bytes` plus a safety margin, or if the disk fills up
+        during the block.
         """
 
     def add_file(self, directory: Path, file: Path) -> Path:
@@ -127,7 +126,7 @@ class ScratchDirectories(Protocol):
         """
 
     def sweep(self) -> tuple[str, ...]:
-        """Remove the directories left by killed processes, and return their names."""
+        """Remove directories orphaned by killed processes and return their names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,11 +186,11 @@ class Workspace(Protocol):
     def directory(self) -> Path: ...
 
     def open_download(self, *, early_copies: Sequence[Path]) -> AbstractContextManager[FileSink]:
-        """Open a sink that writes one downloaded file to the workspace.
+        """Open a sink that writes a downloaded file to the workspace.
 
         The file is not synced to disk, because it can be downloaded again. It may be corrupt after a power failure, so
-        check its digest before reusing it. While the context is open, the data is also copied to the paths in
-        `early_copies` on a best-effort basis (see `MemberRestoreRequest`).
+        check its digest before reusing it. During the download, the data is also copied to the paths in `early_copies`
+        on a best-effort basis (see `MemberRestoreRequest`).
         """
 
     def path(self, *names: str) -> Path:

@@ -18,9 +18,9 @@ KubernetesObject = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class ApiAccess:
-    """The URL of one node's kube-apiserver, and a kubeconfig with the credentials and CA for it.
+    """The URL of one node's kube-apiserver, and a kubeconfig with the credentials and CA.
 
-    The kubeconfig's own server URL is not used, because it may be a load balancer that routes to other nodes.
+    The server URL in the kubeconfig is ignored, because it may be a load balancer that routes to other nodes.
     """
 
     url: str
@@ -72,11 +72,11 @@ class ApiServer(Protocol):
     def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
         """Describe the control-plane nodes that are not ready or are missing from the `kubernetes` Service.
 
-        A node counts as ready only if its kubelet has reported after revision `since`.
+        A node is ready only if its kubelet sent a heartbeat after revision `since`.
         """
 
     def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        """Return the nodes whose kubelets have not reported after revision `since`."""
+        """Return the nodes with no kubelet heartbeat after revision `since`."""
 
     def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
         """Return the fail-closed webhooks whose Service is missing or has no endpoints."""
@@ -153,9 +153,8 @@ class ObjectServer(Protocol):
     ) -> Iterator[KubernetesObject]:
         """Yield the objects in a namespace, or in all namespaces if `namespace` is empty.
 
-        The objects are fetched in pages, and each object reflects the time at which its page was read. Each object is
-        yielded once, no matter how long the iteration takes. Raises ResourceMissing if the resource type does not
-        exist.
+        The listing is paginated and may not be consistent across pages. Each object is yielded once, however long the
+        iteration takes. Raises ResourceMissing if the resource type does not exist.
         """
 
     def close(self) -> None: ...
@@ -166,7 +165,7 @@ class ValueDecryptor(Protocol):
         """Decrypt the value of an etcd key. A value that cannot be decrypted is returned unchanged."""
 
     def has_key_for(self, value: bytes) -> bool:
-        """Return whether the encryption key that is named in the prefix of `value` is available."""
+        """Return whether the key needed to decrypt `value` is available."""
 
 
 ReadKeys = Callable[[bytes, str], ValueDecryptor]

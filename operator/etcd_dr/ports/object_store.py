@@ -53,7 +53,7 @@ class UnfinishedUpload:
 class StoreGuarantees:
     """The capabilities of a store, as determined by probing it.
 
-    `put_if_absent` means that exactly one of several concurrent writers can create a key. `detail` is a human-readable
+    `put_if_absent` means that if writers race to create a key, exactly one succeeds. `detail` is a human-readable
     summary of the probe. `can_write` is false for read-only credentials.
     """
 
@@ -91,7 +91,7 @@ class Download:
 class Upload(Protocol):
     """A streaming upload of one object, with bounded memory use.
 
-    Finish it with either `commit` or `abort`. `abort` is safe to call twice and after a failed `commit`.
+    Callers must call `commit` or `abort`. `abort` is idempotent, and is safe after a failed `commit`.
     """
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -122,7 +122,7 @@ class ObjectStore(Protocol):
         """Return the store's capabilities. They are probed under `.etcd-dr-probe/` on first use and then cached."""
 
     def advice(self) -> str:
-        """Return a recommendation for the store's settings, or an empty string if no problem is known."""
+        """Return advice on the store's configuration, or an empty string if there is none."""
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
         """Write a small object.
@@ -140,7 +140,7 @@ class ObjectStore(Protocol):
     def begin_upload(self, key: str) -> Upload: ...
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        """Return the contents of a small object. Raises StoreError without reading it if it exceeds `limit_bytes`."""
+        """Read a small object. Raises StoreError before reading if the object exceeds `limit_bytes`."""
 
     def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
         """Open an object for reading, as an iterator over chunks of up to 1 MiB.
@@ -179,7 +179,7 @@ class ObjectStore(Protocol):
 
 @runtime_checkable
 class BucketStore(Protocol):
-    """The additional operations of an object store that can have object versions and lifecycle rules."""
+    """Additional operations for object stores that support versioning and lifecycle rules."""
 
     def is_versioned(self) -> bool | None:
         """Return whether versioning has ever been enabled, or None if the credentials do not permit the check."""
@@ -191,10 +191,10 @@ class BucketStore(Protocol):
         """Yield the objects under `prefix` that are hidden by delete markers, in key order."""
 
     def get_hidden(self, hidden: HiddenObject, *, limit_bytes: int) -> bytes:
-        """Return the content of a small hidden object. Raises StoreError if it is larger than `limit_bytes`."""
+        """Read an object hidden by a delete marker. Raises StoreError if it exceeds `limit_bytes`."""
 
     def remove_delete_markers(self, hidden: HiddenObject) -> None:
-        """Make a hidden object visible again. It is not an error if the markers were already removed."""
+        """Undelete an object by removing its delete markers. This operation is idempotent."""
 
     def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
         """Return the bucket's enabled lifecycle actions that expire or archive objects.
@@ -209,7 +209,7 @@ class ReadableStore(Protocol):
     def url(self, key: str = "") -> str: ...
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        """Yield the objects below `prefix`. Pass the names of hidden files and symbolic links to `on_omitted`."""
+        """Yield the objects under `prefix`. Hidden files and symlinks are skipped and passed to `on_omitted`."""
 
     def head(self, key: str) -> StoreEntry: ...
 

@@ -28,11 +28,11 @@ class LeadershipMode(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """A period during which this process may write on behalf of a cluster.
+    """A leadership term, during which this process may write on behalf of a cluster.
 
-    `fencing` is a fencing token that increases with each leadership term, or None if there is no lease. `holder`
-    identifies this replica, and `was_last_leader` is true if this replica is the last known holder of the lease.
-    `survived_seconds` is the time spent in survival mode, which is used while Leases are unavailable.
+    `fencing` is a fencing token that increases with each term, or None if there is no lease. `holder` identifies this
+    replica, and `was_last_leader` is true if it is the last known lease holder. `survived_seconds` is the time spent in
+    survival mode (running while Leases are unavailable).
     """
 
     cluster: str
@@ -59,15 +59,15 @@ class LeadershipStatus:
 
 
 class Leadership(Protocol):
-    """Decides which operator replica may write on behalf of each cluster.
+    """Decides which operator replica is the leader for each cluster.
 
-    - A replica must hold a leadership term (`Term`) to write to the store or to put load on a member. Reads, health
-      checks and metrics do not require a term.
-    - `Term.cancellation` is triggered if the lease is lost or not renewed in time, or if the process stops. Writes that
-      are already in progress are not aborted. A replica never hands over its lease voluntarily while work is running.
-    - Scheduled snapshots are coordinated through the store (`workflows/snapshots/slots.py`), and use `Term.overtaken`
-      instead of `Term.cancellation`. They stop if another replica becomes the leader. They continue during a Kubernetes
-      API outage, because that is when a snapshot is needed most.
+    - A replica must hold a leadership term (`Term`) to write to the store or run expensive etcd operations. Reads,
+      health checks and metrics do not require a term.
+    - `Term.cancellation` fires if the lease is lost or expires, or if the process stops. In-flight writes are not
+      aborted. A replica never voluntarily releases its lease while work is running.
+    - Scheduled snapshots are coordinated through the store (`workflows/snapshots/slots.py`) and ignore
+      `Term.cancellation`. They continue during a Kubernetes API outage, when they are needed most, but stop if another
+      replica becomes the leader (`Term.overtaken`).
     - All methods are thread-safe. They never block or raise exceptions.
     """
 
@@ -80,10 +80,10 @@ class Leadership(Protocol):
 
     @property
     def replica_name(self) -> str:
-        """The name of this replica in the leases. Empty if the process runs without leases."""
+        """This replica's lease holder identity, or empty if leases are not used."""
 
     def statuses(self) -> tuple[LeadershipStatus, ...]:
-        """Return the status for each cluster, in the order of the configuration."""
+        """Return the status of each cluster, in configuration order."""
 
     def work(self, cluster: str, *, is_urgent: bool = False) -> AbstractContextManager[Term | None]:
         """Yield the current leadership term, or None if this process is not the cluster's leader.
@@ -93,9 +93,9 @@ class Leadership(Protocol):
         """
 
     def step_down(self, cluster: str) -> None:
-        """Offer the cluster's lease to another replica once the running work has finished.
+        """Offer the cluster's lease to another replica after running jobs finish.
 
-        Call this method if work keeps failing on this replica. If no other replica takes over, this replica remains the
+        Call this method if jobs keep failing on this replica. If no other replica takes over, this replica remains the
         leader.
         """
 
@@ -172,7 +172,7 @@ class RequestApi(Protocol):
     def update_status(self, request: RequestResource, status: RequestStatus) -> RequestResource: ...
 
     def delete(self, request: RequestResource) -> None:
-        """Delete the request. If a newer object with the same name has replaced it, that object is kept."""
+        """Delete the request, unless it has been replaced by a new object with the same name."""
 
     def create_event(
         self, request: RequestResource, *, severity: Literal["Normal", "Warning"], reason: str, message: str

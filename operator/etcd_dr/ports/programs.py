@@ -1,4 +1,4 @@
-"""Protocols for finding and running etcd's programs and the packaged etcd-dr on the local machine."""
+"""Protocols for finding and running local etcd binaries and the etcd-dr executable."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ProgramName = Literal["etcd", "etcdctl", "etcdutl"]
 
 @dataclass(frozen=True, slots=True)
 class EtcdProgram:
-    """An installed etcd binary with the version that it reports. The version is never inferred from its path."""
+    """An installed etcd binary and its self-reported version, which is never inferred from the path."""
 
     name: ProgramName
     path: Path
@@ -37,8 +37,8 @@ class EtcdPrograms(Protocol):
     def find(self, name: ProgramName) -> tuple[EtcdProgram, ...]:
         """Return the installed versions of a program, oldest first.
 
-        If a version is installed in several locations, the first location in the search order is used. Each call
-        repeats the search, but a binary is run to determine its version only if it is new or has changed.
+        If a version is installed in several locations, the first match is used. The search runs on every call, but each
+        binary's version is cached until the file changes.
         """
 
 
@@ -51,17 +51,16 @@ def find_restore_tools(programs: EtcdPrograms) -> tuple[EtcdProgram, ...]:
 class MemberRestoreRequest:
     """The parameters for restoring one member's data directory. Names and URLs correspond to etcd's flags.
 
-    A nonzero `bump_revision` implies --mark-compacted. Set `skip_hash_check` if the snapshot file was already verified,
-    whether or not it ends with a checksum.
+    A nonzero `bump_revision` implies --mark-compacted. Set `skip_hash_check` for an already verified snapshot, with or
+    without a trailing checksum.
 
-    All members of a new cluster start with identical databases, so the following fields can speed up the restore:
+    All members of a new cluster start with identical databases, so these fields can speed up the restore:
 
-    - `database` is a database file that was already restored for another member. If it is set, the file is reused and
-      the restore tool creates only the WAL.
-    - `may_link` allows hard-linking `database` instead of copying it. The linked file must not be modified through
-      either path.
-    - `early_copies` lists files that may already contain most of the database. If such a file exists, it is moved into
-      the data directory and completed.
+    - `database` is another member's restored database to reuse. If it is set, the restore tool creates only the WAL.
+    - `may_link` allows hard-linking `database` instead of copying it. The file must then not be modified through either
+      path.
+    - `early_copies` lists possible partial copies of the database. If one exists, it is moved into the data directory
+      and brought up to date.
     """
 
     source: Path
@@ -101,7 +100,7 @@ class Restorer(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RunningMember:
-    """Connections to a temporary member. They are closed, and the member is stopped, when its context exits."""
+    """Connections to a temporary member. Leaving the `with` block closes them and stops the member."""
 
     member: EtcdMember
     admin: EtcdAdmin
@@ -116,7 +115,7 @@ class MemberHost(Protocol):
 
     @property
     def peer_url(self) -> str:
-        """The peer URL to use for the restore. Other members can never connect to it."""
+        """The restored member's peer URL, which is unreachable from other members."""
 
     def run(
         self, data_dir: Path, *, name: str, server: EtcdVersion | None, cancellation: Cancellation, deadline: float
@@ -163,7 +162,7 @@ program does not start on this machine.
 
 @dataclass(frozen=True, slots=True)
 class StartProgress:
-    """The progress of a starting member in applying its committed Raft entries.
+    """A member's progress in applying committed Raft entries at startup.
 
     `cluster_version` is empty until etcd has determined it.
     """
@@ -196,9 +195,9 @@ class IsolatedHost(Protocol):
     def run(
         self, program: Path, data_dir: Path, settings: SettingsBySource, *, force_new_cluster: bool
     ) -> AbstractContextManager[IsolatedMember]:
-        """Start etcd on a copy of a member's data, with the node's settings, in an isolated network namespace.
+        """Run etcd on a copy of a member's data in an isolated network namespace, using the node's settings.
 
-        The copy has the real member's ID and peer list, so it must never reach those peers. If no namespace can be
-        created, etcd is not started and `exit_status` raises an error. `force_new_cluster` makes the copy the only
-        member of its cluster. etcd stops when the context or the current process exits.
+        The copy has the real member's ID and peer list, so it must never contact its peers. If namespace creation
+        fails, etcd is not started and `exit_status` raises an error. `force_new_cluster` starts a single-member
+        cluster. etcd stops at the end of the `with` block, or when this process exits.
         """

@@ -41,7 +41,7 @@ class Signatures(Protocol):
 
     @property
     def are_required(self) -> bool:
-        """Whether trusted signers are configured. If not, `verify` reports that no signature is required."""
+        """Whether signatures are required, which is the case if trusted signers are configured."""
 
     @property
     def check_cache(self) -> dict[str, CachedSignatureCheck]:
@@ -52,13 +52,12 @@ class Signatures(Protocol):
 
     @property
     def public_key(self) -> str:
-        """The public key of the signing key, or an empty string if records are not signed."""
+        """The signer's public key, or an empty string if signing is disabled."""
 
     def check_can_sign(self) -> None:
-        """Check that records can be signed, so that a command can fail before it starts its work.
+        """Check that records can be signed, so that a command can fail early.
 
-        Raises the same errors as `sign`. The check may prompt for a passphrase, but the user never has to touch a
-        hardware token.
+        Raises the same errors as `sign`. May prompt for a passphrase, but never requires touching a hardware token.
         """
 
     def sign(self, record: bytes, *, record_path: str) -> bytes:
@@ -72,23 +71,22 @@ class Signatures(Protocol):
         """Check a record's signature against the trusted signers. Malformed records never cause an exception."""
 
     def trusts(self, key: str) -> SignatureCheck | None:
-        """Return the result that `verify` would give for a record signed by the public key `key`.
+        """Return the verification result for records signed with `key`.
 
-        Returns None if the key is untrusted or empty.
+        Returns None if the public key is untrusted or empty.
         """
 
     def known_key(self, record: SignedRecord, *, record_path: str) -> str:
-        """Return the public key that signed a record, or an empty string if that key is not known.
+        """Return the public key that signed a record, or an empty string if the key is unknown.
 
-        A key is known if it is the local signing key or a trusted key. Call this method before signing data that is
-        derived from the record. `verify` is not sufficient for that purpose, because it accepts every record if no
-        trusted signers are configured.
+        Known keys are the local signing key and the trusted keys. Use this method instead of `verify` before signing
+        data derived from the record, because `verify` accepts every record if no trusted signers are configured.
         """
 
     def sign_file(self, body: bytes, *, purpose: str) -> str:
         """Return a detached signature in the format of `ssh-keygen -Y sign -n PURPOSE`.
 
-        Raises ConfigError if there is no signing key, in addition to the errors of `sign`.
+        Raises the same errors as `sign`, plus ConfigError if there is no signing key.
         """
 
 

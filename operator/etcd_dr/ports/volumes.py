@@ -14,10 +14,10 @@ from typing import Protocol
 
 
 class Volumes(Protocol):
-    """Manages the volumes of one StatefulSet. The owner must close it."""
+    """Manages the volumes of one StatefulSet. Call `close` when done."""
 
     def reserve(self, volume: str, claim: str) -> None:
-        """Reserve the volume for the next PVC that is created with the name `claim`, no matter who creates it."""
+        """Reserve the volume for the next PVC named `claim`, regardless of which client creates it."""
 
     def bind(self, volume: str, claim: str) -> str:
         """Start or continue binding the volume to the PVC, without waiting for the binding to complete.
@@ -27,9 +27,9 @@ class Volumes(Protocol):
         """
 
     def release(self, volume: str, claim: str) -> str:
-        """Start or continue removing the volume's binding and reservation, without waiting for completion.
+        """Unbind the volume and remove its reservation, without waiting for completion.
 
-        Returns a description of the pending step, or an empty string once the volume is released.
+        Call repeatedly. Returns a description of the pending step, or an empty string once the volume is released.
         """
 
     def bound_to(self, claim: str) -> str:

@@ -1,14 +1,12 @@
 """Authentication for the status page, by token, session cookie or trusted proxy.
 
-- The token is compared in constant time. The token file is read for every request, so the token can be rotated without
-  a restart.
-- The session cookie does not contain the token, but is signed with a key derived from the token. A session is therefore
-  valid on every replica, survives restarts, and becomes invalid when the token changes.
-- The header in which a proxy passes the user name is accepted only from the proxy's addresses. Requests that bypass the
-  proxy need the token.
-- If neither a token nor a proxy is configured, the server listens on loopback and accepts only local host names. The
-  host name check prevents another website from reading the page by pointing its own domain at 127.0.0.1 (DNS
-  rebinding).
+- The token is compared in constant time. The token file is read on every request, so the token can be rotated without a
+  restart.
+- The session cookie does not contain the token, but is signed with a key derived from it. A session is therefore valid
+  on every replica, survives restarts, and becomes invalid when the token changes.
+- The user name header is trusted only on requests from the proxy's addresses. All other requests need the token.
+- If neither a token nor a proxy is configured, the server listens on loopback and accepts only local host names, to
+  prevent DNS rebinding attacks.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Render a monthly backup report as a printable, self-contained HTML file without scripts.
 
-The report's timeline is positioned in percentages so that it fits any page width. It uses fill patterns so that it is
-readable when printed in black and white.
+The timeline uses a percentage-based layout to fit any page width, and fill patterns to stay readable in black and
+white.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ _MIN_BAR_WIDTH_PERCENT = 1.2
 
 @dataclass(frozen=True, slots=True)
 class TimelineMark:
-    """A labeled point on the timeline. `x` is a percentage of the width, and 100 is the current time."""
+    """A labeled point on the timeline. `x` is its position in percent, where 100 is the current time."""
 
     x: float
     text: str

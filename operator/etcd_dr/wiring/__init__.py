@@ -1,11 +1,11 @@
 """The composition root, which builds adapters and workflows from the configuration.
 
-This package contains no business rules. Each function imports the adapter that it builds, so that a command loads only
-the libraries that it uses.
+This package contains no business logic. Adapters are imported lazily, so that a command loads only the libraries it
+needs.
 
-This module builds the stores, the Kubernetes API clients and the notifiers. No requests are sent while they are built,
-except to log a user in. The operator accesses Leases and custom resources with its service account. Individual
-Kubernetes objects are always read and restored with the user's kubeconfig.
+This module builds the stores, Kubernetes API clients and notifiers. Construction makes no network requests, except for
+user authentication. The operator accesses Leases and custom resources with its service account. Individual Kubernetes
+objects are always read and restored with the user's kubeconfig.
 """
 
 from __future__ import annotations

@@ -116,8 +116,8 @@ class ClusterDetector:
     def target_for(self, discovery: NodeDiscoveryResult, *, adds_endpoints: bool = True) -> Target:
         """Return a copy of the target that includes the discovered nodes.
 
-        An etcd setup must have been detected on at least one node. If `adds_endpoints` is set, an endpoint is added for
-        each member that has no configured endpoint. Raises ConfigError if the nodes run etcd in different ways.
+        etcd must have been detected on at least one node. If `adds_endpoints` is set, missing member endpoints are
+        added. Raises ConfigError if the nodes use different etcd deployment types.
         """
         target = self._etcd_target(discovery)
         if target.etcd is not None and self._configured_endpoints and not adds_endpoints:
@@ -204,8 +204,8 @@ class ClusterDetector:
     def _needs_tunnel(self, node: DiscoveredNode) -> bool:
         """Return whether to connect to the node's etcd member through an SSH tunnel.
 
-        The member counts as directly reachable only if it accepts a connection. A refused connection is not enough,
-        because the cause may be a firewall that would also prevent verifying the member after a restore.
+        A tunnel is used unless a direct connection succeeds. Even "connection refused" may come from a firewall, which
+        would also block verification after a restore.
         """
         endpoint = _endpoint_of(node)
         if endpoint is None or not isinstance(shell := self._shell(node), SshShell):

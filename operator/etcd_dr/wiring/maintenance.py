@@ -74,9 +74,9 @@ def _node_limits(target: Target, context: Context, cluster: ClusterCheck, member
 
 
 def _pod_liveness_seconds(section: PodsSection, context: Context, member: PlannedDefragmentation) -> int | None:
-    """Return how many seconds the pod's liveness probe allows the member to be unresponsive, if known.
+    """Return how many seconds the member can be unresponsive before its liveness probe fails, if known.
 
-    The probe settings are read from the Kubernetes API, so permission to inspect the pod's volume is not required.
+    The probe settings come from the Kubernetes API, so no access to the pod's volume is required.
     """
     from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
 
@@ -92,10 +92,10 @@ def _pod_liveness_seconds(section: PodsSection, context: Context, member: Planne
 def _inspect_nodes(
     target: Target, context: Context, cluster: ClusterCheck, member: PlannedDefragmentation
 ) -> list[NodeReport]:
-    """Inspect the member's node, and return a list that contains the resulting report.
+    """Inspect the member's node, and return the report as a one-element list.
 
-    If the inspection fails, a warning is logged and the list is empty. No error is raised, because etcd-dr often runs
-    in a pod that has the node configuration but not the keys needed to log in to the nodes.
+    On failure, log a warning and return an empty list. Failures are expected, because etcd-dr often runs in a pod that
+    has no login credentials for the configured nodes.
     """
     nodes: list[NodeReport] = []
     try:

@@ -70,11 +70,10 @@ def talos_nodes(section: TalosSection, context: Context, *, shares_connections: 
 def connect_members(
     target: Target, context: Context, *, for_snapshots: bool = False, nodes: TalosNodes | None = None
 ) -> EtcdConnector:
-    """Return a connector to the cluster's members. Raises ConfigError if no members are configured.
+    """Return a connector for the cluster's members. Raises ConfigError if no members are configured.
 
-    If both Talos and the etcd API are configured, database hashes are requested through the etcd API. If
-    `for_snapshots` is set, a snapshot can be taken from a member even if Talos denies access to the member's status.
-    The missing permission is still reported by the health check.
+    If both Talos and the etcd API are configured, database hashes come from the etcd API. `for_snapshots` allows taking
+    snapshots even if Talos denies access to the member's status. The health check still reports the missing permission.
     """
     if target.talos is None:
         return connect_etcd(target.require_etcd(), context)
@@ -221,10 +220,10 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
 
 
 def with_machine_configs(target: Target, context: Context) -> Target:
-    """Return the target with `talos.machine_configs` set to its default if the option was not specified.
+    """Return the target with a default applied to `talos.machine_configs` if it is unset.
 
-    The default applies to commands that a user runs. It enables backups of the Talos machine configurations if
-    encryption is enabled and the user has the Talos admin role.
+    CLI commands back up Talos machine configurations by default if encryption is enabled and the user has the Talos
+    admin role.
     """
     from etcd_dr.adapters.talos.talosconfig import parse_client_identity
 
@@ -254,8 +253,8 @@ def open_control_plane(target: Target, context: Context) -> ControlPlane:
 def node_access(target: Target, context: Context, *, starts_pods: bool = False) -> tuple[NodeAccess, ...]:
     """Check whether this machine can access each configured node, and return one result per node.
 
-    If etcd runs in pods, a full check has to start a pod to inspect a volume. That pod is started only if `starts_pods`
-    is set. By default, only the Kubernetes permissions are checked.
+    If etcd runs in pods, only Kubernetes permissions are checked by default. Set `starts_pods` to also check volume
+    access by starting a pod.
     """
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.workflows.nodes.access import check_node_access, check_talos_access

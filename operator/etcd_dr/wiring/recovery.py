@@ -1,7 +1,7 @@
-"""Builds the dependencies of recoveries, restore checks and break-glass kits from the configuration.
+"""Builds the dependencies for recovery, restore checks and break-glass kits from the configuration.
 
-If no access method other than Talos is configured, a recovery inspects and controls the nodes through the Talos API.
-Adapters and workflows are imported on demand, so that a command loads only the modules that it uses.
+If only Talos access is configured, nodes are inspected and controlled through the Talos API. Adapters and workflows are
+imported lazily, so each command loads only the modules it needs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Builds the dependencies of a recovery session, and converts command options to the session's input."""
+"""Builds a recovery session's dependencies and inputs from the command options."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from etcd_dr.workflows.recovery.session import (
 
 
 class ConfiguredSessionDependencies:
-    """Implements `SessionDependencies` with the adapters that the configuration selects."""
+    """Implements `SessionDependencies` using the configured adapters."""
 
     def decoder(self, target: Target) -> Decoder:
         return make_decoder(target.encryption, tools=target.tools)

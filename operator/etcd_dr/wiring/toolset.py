@@ -50,14 +50,14 @@ _MAX_TOKEN_BYTES = 4096
 
 
 class ConfiguredToolset:
-    """Provides the dependencies that workflows declare in Protocols such as `DrillDependencies`.
+    """Provides the dependencies that workflows declare in protocols such as `DrillDependencies`.
 
-    Each dependency is built on first access and then cached. Accessing a dependency raises ConfigError if it is not
-    configured, and FileUnreadable or RecipientInvalid if it needs a key that is unusable. An instance reads key files
-    only once, so a long-running process should create a new instance for each run.
+    Dependencies are built lazily and cached. Access raises ConfigError if the dependency is not configured, and
+    FileUnreadable or RecipientInvalid if a required key is unusable. Key files are read only once, so a long-running
+    process should create a new instance for each run.
 
-    The caller must open and close the store that `archive` uses. If other threads also operate on the etcd members,
-    pass the same `guard` that those threads use.
+    The caller must open and close the store that `archive` uses. All threads that operate on the etcd members must
+    share the same `guard`.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class ConfiguredToolset:
         self._environ = environ
 
     def with_identities(self) -> Self:
-        """Load the private keys and return self, so that an unusable key file is reported before any work starts."""
+        """Load the private keys eagerly, to fail fast on an unusable key file. Returns self."""
         ensure_configured(self.decoder)
         return self
 
@@ -183,8 +183,7 @@ def make_encoder(
 ) -> EnvelopeEncoder:
     """Return the encoder that compresses and encrypts new snapshots.
 
-    If `tools` is given, this function also checks the external programs that are needed to encrypt for the configured
-    recipients.
+    If `tools` is given, also check the external programs required by the configured encryption recipients.
     """
     from etcd_dr.adapters.codec import EnvelopeEncoder, parse_recipients, read_recipients_files
 

@@ -162,11 +162,11 @@ class Archive:
 
 
 class LoadedRecord(Generic[Record]):
-    """A record from the store that is parsed and authenticated on demand.
+    """A stored record that is parsed and authenticated on demand.
 
-    If the record has been parsed, checking its signature frees the raw bytes. `digest` is the digest of the signed
-    body, which later manifests use to reference the record. `object_digest` is the digest of the entire stored object,
-    which attestations use to reference the record.
+    The raw bytes are freed when a parsed record's signature is checked. Later manifests reference the record by
+    `digest`, which covers the signed body. Attestations reference it by `object_digest`, which covers the entire stored
+    object.
     """
 
     __slots__ = ("_archive", "_kind", "_raw", "_record", "_signature", "digest", "key", "object_digest")
@@ -189,30 +189,30 @@ class LoadedRecord(Generic[Record]):
 
     @property
     def signed(self) -> SignedRecord:
-        """The raw body and signature, which are available only before the signature check."""
+        """The raw body and signature. They are unavailable after signature verification."""
         if self._raw is None:
             raise AssertionError("cannot access the raw record after signature verification")
         return self._raw[0]
 
     @property
     def known_key(self) -> str:
-        """The signer's public key if it is the local key or a trusted key, and otherwise an empty string.
+        """The signer's public key, or an empty string if the key is neither local nor trusted.
 
-        This property is available only before the signature check.
+        Must be accessed before the signature is verified.
         """
         archive = self._archive
         return archive.store.signatures.known_key(self.signed, record_path=archive.layout.signing_path(self.key))
 
     @property
     def signature(self) -> SignatureCheck:
-        """The result of the signature check, without considering attestations."""
+        """The signature verification result, ignoring attestations."""
         return self.check_signature()
 
     def check_signature(self, referenced_keys: Mapping[str, str] = _NO_REFERENCES) -> SignatureCheck:
-        """Check the record's signature and cache the result.
+        """Verify the record's signature and cache the result.
 
-        `referenced_keys` describes the records that signed manifests reference. It maps the digest of each such record
-        to the key that signed it. If this record's digest maps to a trusted key, the cryptographic check is skipped.
+        `referenced_keys` maps record digests to signing keys, as listed in signed manifests. If this record's digest
+        maps to a trusted key, cryptographic verification is skipped.
         """
         signatures = self._archive.store.signatures
         raw = self._raw  # Another thread may clear the attribute.
@@ -236,7 +236,7 @@ class LoadedRecord(Generic[Record]):
 
 @dataclass(frozen=True, slots=True)
 class TrustedAttestation:
-    """An attestation in which a trusted signer approves one snapshot's records. Its signature is valid."""
+    """An attestation for a snapshot's records, with a valid signature from a trusted signer."""
 
     attestation: Attestation
     signature: SignatureCheck
@@ -318,11 +318,11 @@ class RecordReader(ParallelReader):
         return self.request(key, lambda: self.archive.read(kind, key))
 
     def read_attestation(self, stored: StoreEntry | None) -> TrustedAttestation | None:
-        """Read a snapshot's attestation, and return it if it has a trusted signature.
+        """Return a snapshot's attestation if it has a trusted signature.
 
-        Returns None if signature checks are disabled, or if the attestation is missing, untrusted or unreadable. An
-        unreadable attestation is not an error, because anyone with write access could then hide a signed snapshot by
-        storing an invalid attestation. Raises StoreUnreachable if the store cannot be reached.
+        Returns None if signature checks are disabled, or if the attestation is missing, untrusted or unreadable. If
+        unreadable attestations raised an error, anyone with write access could hide a signed snapshot by storing an
+        invalid attestation. Raises StoreUnreachable if the store cannot be reached.
         """
         if stored is None or not self.store.signatures.are_required:
             return None
@@ -340,7 +340,7 @@ class RecordReader(ParallelReader):
 
 
 def read_object_start(store: ObjectStore, key: str, *, max_bytes: int) -> bytes:
-    """Read an object until its first line is complete or `max_bytes` is reached. Raises StoreError."""
+    """Read an object, stopping after a newline or `max_bytes`. Raises StoreError on failure."""
     head = b""
     with store.read(key) as chunks:
         for chunk in chunks:

@@ -45,10 +45,10 @@ _MAX_MARKER_BYTES = 64 << 10
 
 
 def choose_store(target: Target, *, open_store: Callable[[StoreSection], ObjectStore]) -> Target:
-    """Return the target, adjusted if its store URL points to a cluster's folder instead of the store's root.
+    """Return the target with its store URL normalized to the store's root.
 
-    Such a URL is split into the URL of the store and the name of the cluster. Raises StoreMisconfigured if the URL is
-    ambiguous, and UsageError if the folder does not belong to the selected cluster.
+    A URL that points to a cluster's folder is split into the store URL and the cluster name. Raises StoreMisconfigured
+    if the URL is ambiguous, and UsageError if the folder does not belong to the selected cluster.
     """
     section = target.require_store()
     if target.store_doubt is not None:
@@ -74,8 +74,8 @@ def choose_cluster(
 ) -> str:
     """Return the name of the selected cluster, or the default name if the store is empty.
 
-    If the store contains several clusters, `connect_members` is used to select one by its etcd cluster ID. Raises
-    UsageError if the choice is ambiguous, or StoreError.
+    If the store has several clusters, the live cluster ID (from `connect_members`) selects one. Raises UsageError
+    unless exactly one matches. May raise StoreError.
     """
     if target.name is not None:
         return target.name
@@ -167,9 +167,9 @@ def _clusters_folder(prefix: str) -> str:
 def find_nearby_clusters(
     store: ObjectStore, *, prefix: str, cluster: str, levels: int = 3
 ) -> tuple[ClusterLayout, ...]:
-    """Return clusters that are stored near `prefix`, to suggest as alternatives if `cluster` has no snapshots.
+    """Find other clusters under `prefix` or its parent, to suggest when `cluster` has no snapshots.
 
-    Folders that cannot be listed are skipped, because the result is used only for a hint.
+    Folders that cannot be listed are skipped, because the result is only a hint.
     """
     search_roots = [(prefix, levels), (prefix.rpartition("/")[0], 1)] if prefix else [(prefix, levels)]
     for root, depth in search_roots:
@@ -212,9 +212,9 @@ def read_marker(archive: Archive) -> ClusterMarker | None:
 
 
 def load_marker_record(archive: Archive) -> LoadedRecord[ClusterMarker] | None:
-    """Load the marker that records which cluster owns the prefix, or return None if it does not exist.
+    """Load the store prefix's ownership marker, or return None if it does not exist.
 
-    Raises ManifestInvalid if the marker is invalid or belongs to another cluster, and ManifestVersionUnknown if it has
+    Raises ManifestInvalid if the marker is invalid or belongs to another cluster, and ManifestVersionUnknown if it uses
     a newer format.
     """
     cluster = archive.cluster

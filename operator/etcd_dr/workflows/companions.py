@@ -195,14 +195,13 @@ def _exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool
 def choose_replacement_files(
     plane: ControlPlane, files: Sequence[CompanionFile], requested: Sequence[str], *, deadline: float
 ) -> Mapping[str, Mapping[str, str]]:
-    """Select the files on each node that should be replaced with the copies saved with a snapshot.
+    """Select the files on each node to overwrite with their backup copies.
 
-    `requested` contains absolute paths of files or directories, or `all`. A file is selected only if it exists and
-    differs from the saved copy. Static pod manifests are never selected, because the kubelet would start the pods
-    immediately.
+    `requested` contains absolute file or directory paths, or `all`. A file is selected only if it exists and differs
+    from the backup. Static pod manifests are never selected, because the kubelet would start the pods immediately.
 
-    The result has the form `{node: {path: companion file name}}` and omits unreachable nodes. `deadline` is the timeout
-    for reading each file, in seconds. Raises UsageError if a requested path matches no companion file.
+    Returns `{node: {path: companion file name}}`, omitting unreachable nodes. `deadline` is the timeout for reading
+    each file, in seconds. Raises UsageError if a requested path matches no companion file.
     """
     paths = sorted({path for file in files if _MANIFESTS not in (path := parse_name(file.name)[1])})
     for root in requested:
@@ -259,10 +258,10 @@ def _choose_for_node(
 
 
 def _select_companion(files: Sequence[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
-    """Return the saved companion file to restore at `path` on a node, or None if there is no such file.
+    """Return the saved companion file to restore at `path` on a node, if any.
 
-    For the service account keys, the version that most nodes had is returned, because all nodes must use the same key
-    pair. The saved versions can differ if a node was reinstalled with new keys before the snapshot was taken.
+    All nodes must use the same service account key pair, so the most common saved version is returned for those files.
+    Versions can differ if a node was reinstalled with new keys before the snapshot was taken.
     """
     node_file = find_companion(files, node=node, path=path)
     versions = [file for file in files if parse_name(file.name)[1] == path]

@@ -1,4 +1,4 @@
-"""Read and write the maintenance record (`upkeep.json`), and wait for a running defragmentation."""
+"""Read and write the maintenance record (`upkeep.json`), and wait for defragmentation to finish."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def write_maintenance_record(archive: Archive, record: MaintenanceRecord) -> Non
 
 
 def await_defragmentation(archive: Archive, pause: Pause) -> bool:
-    """Wait until a running defragmentation finishes or its record expires. Return whether one was running.
+    """Wait for a running defragmentation to finish or expire. Return whether one was running.
 
-    This function waits only for the member that is currently being defragmented, so that defragmenting further members
-    cannot keep delaying a snapshot or recovery. Raises Cancelled if the wait is interrupted.
+    The wait covers only the member that is being defragmented now, so a series of defragmentations cannot delay a
+    snapshot or recovery indefinitely. Raises Cancelled if the wait is interrupted.
     """
     clock = archive.context.clock
     running = try_read_maintenance_record(archive).running(clock.now())

@@ -12,7 +12,7 @@ from etcd_dr.ports.etcd import EtcdConnector, EtcdMember
 
 @contextmanager
 def connect_to_member(connector: EtcdConnector, endpoint: str, member_id: int) -> Iterator[EtcdMember]:
-    """Yield a connection whose requests reach only this member. See `EtcdMember.pin` for the errors."""
+    """Yield a connection pinned to the given member. See `EtcdMember.pin` for possible errors."""
     with closing(connector.connect(endpoint)) as connection:
         connection.pin(member_id)
         yield connection

@@ -52,11 +52,11 @@ def receive_stream(
 ) -> CheckedStream:
     """Receive a snapshot stream and pass it to `write` in blocks.
 
-    The trailing checksum is written last, and only if it is valid. `on_first_message` is called when the member starts
-    sending. From that time on, the snapshot's content cannot change. The caller must close the stream.
+    The trailing checksum is written only if it is valid. `on_first_message` is called when the member starts sending,
+    at which point the snapshot's content is fixed. The caller must close the stream.
 
-    Raises StreamBroken if the snapshot is incomplete or corrupt, and Cancelled if the operation is canceled. Errors
-    from the stream and from `write` propagate.
+    Raises StreamBroken if the snapshot is incomplete or corrupt, and Cancelled on cancellation. Errors from the stream
+    and from `write` are propagated.
     """
     check = StreamCheck(subject=subject)
     pending: list[bytes] = []
@@ -147,7 +147,7 @@ def _matching_result(size_bytes: int, digest: Digest) -> ReadBackResult:
 def read_back(
     archive: Archive, key: str, *, digest: Digest, size_bytes: int, report_progress: bool = False
 ) -> ReadBackResult:
-    """Compare an object with the expected size and digest. Store errors are reported in the result."""
+    """Verify an object's size and digest. Store errors are reported in the result."""
     try:
         with archive.store.read(key) as chunks:
             hashed = _HashedChunks(archive.context.track_chunks(chunks, report_progress=report_progress))
@@ -166,7 +166,7 @@ def read_error_result(error: StoreError) -> ReadBackResult:
 class StoredCopy:
     """An uploaded object and the result of reading it back.
 
-    `phases` contains the timings of the upload and the read-back. The upload time includes waiting for the stream.
+    `phases` contains the upload and read-back timings. The upload timing includes time spent waiting for input.
     """
 
     digest: Digest
@@ -200,10 +200,10 @@ class _Gmac:
 
 
 class SnapshotUploader:
-    """Encodes, uploads and reads back a snapshot while another thread receives it.
+    """Encodes, uploads and reads back a snapshot that another thread is downloading.
 
-    After `run` exits, `may_be_visible` indicates whether the uploaded object may exist in the store. The flag is true
-    if the upload was committed, or if the response to the commit request was lost.
+    After `run` finishes, `may_be_visible` is true if the object may exist in the store, either because the upload was
+    committed or because the commit response was lost.
     """
 
     def __init__(self, archive: Archive, key: str, *, encoder: Encoder) -> None:
@@ -231,9 +231,9 @@ class SnapshotUploader:
         return StoredCopy(digest, size_bytes, check, (storing, reading))
 
     def _read_back(self, digest: Digest) -> ReadBackResult:
-        """Read the stored object and compare its GMAC with the GMAC of the uploaded bytes.
+        """Verify an upload by downloading the object and comparing GMACs.
 
-        If the GMACs match, the stored object is known to have the given `digest`.
+        If they match, `digest` is reported as the stored object's digest.
         """
         written = self._written
         downloaded = _Gmac(self._secret)
@@ -318,7 +318,7 @@ def read_plain(
     phase_name: str,
     skip_plain_digest: bool = False,
 ) -> DecodedSnapshot:
-    """Decode a stored snapshot and pass the data to `write`, as `decode_stored` does.
+    """Decode a stored snapshot and stream the data to `write`.
 
     Raises SnapshotDamaged if the data does not match the manifest.
     """
@@ -337,14 +337,14 @@ def decode_stored(
     decoder: Decoder,
     skip_plain_digest: bool = False,
 ) -> DecodedSnapshot:
-    """Decode a stored snapshot, pass the data to `write`, and return the sizes and digests to check.
+    """Decode a stored snapshot, pass the data to `write`, and return sizes and digests for verification.
 
-    If `skip_plain_digest` is set, only the stored bytes are hashed and the decoded data is not, which saves about half
-    a second per GB. Use this option if the caller validates every database record.
+    If `skip_plain_digest` is set, the decoded data is not hashed, which saves about half a second per GB. Use this
+    option if the caller validates every database record.
 
-    If the decoder finds damaged data, the error is returned in the result. The rest of the object is still read to
-    determine whether the object was modified in the store. Raises StoreError, IdentityMissing, DecryptionFailed,
-    UnsupportedFormat, Cancelled or an error from `write`.
+    Data corruption is reported in the result. The rest of the object is still read, to determine whether it was
+    modified in the store. Raises StoreError, IdentityMissing, DecryptionFailed, UnsupportedFormat or Cancelled. Errors
+    from `write` propagate.
     """
     key = archive.layout.data(manifest.snapshot_id)
     url = archive.store.url(key)

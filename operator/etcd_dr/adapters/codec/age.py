@@ -247,7 +247,7 @@ def read_recipients_files(paths: Sequence[Path]) -> tuple[AgeRecipient, ...]:
 
 
 def read_identity_files(paths: Sequence[Path]) -> tuple[AgeIdentity, ...]:
-    """Read files that each contain either age identities or one SSH private key."""
+    """Read identity files. Each contains age identities or an SSH private key."""
     return tuple(identity for path in paths for identity in _read_identities(path))
 
 
@@ -467,9 +467,9 @@ class _PyrageStreams:
         self.writer = SimpleNamespace(write=write_calls.send, flush=write_calls.__next__)
 
     def run(self, function: Callable[..., object], keys: Sequence[AgeRecipient | AgeIdentity]) -> Exception | None:
-        """Call a pyrage streaming function, and return the error that it raised, or None on success.
+        """Call a pyrage streaming function and return its error, or None on success.
 
-        If the read or write callback raised an exception, that exception is raised again.
+        Exceptions from the read and write callbacks are re-raised instead of returned.
         """
         failure: Exception | None = None
         try:
@@ -483,8 +483,8 @@ class _PyrageStreams:
     def replay(self) -> Iterator[bytes]:
         """Yield the input again from the beginning, so that decryption can be retried with other keys.
 
-        Call this only if pyrage found no matching identity. pyrage has read little more than the file header at that
-        point, so only that part has to be buffered.
+        Call this only after pyrage fails to find a matching identity. That happens just after the header is read, so
+        only the start of the input is buffered.
         """
         yield from self._replay_buffer or ()
         yield bytes(self._unread)

@@ -1,10 +1,10 @@
 """Streaming decompression and archive extraction with bounded memory use.
 
-A small malicious file can expand enormously: 32 KiB of zstd data can encode 1 GiB of zeros. The output of each
-decompressor call is therefore limited.
+Each decompressor call has an output limit to guard against decompression bombs: 32 KiB of zstd data can expand to 1
+GiB.
 
-Concatenated frames or streams are treated as one file, as the command-line tools do. Truncated input and trailing data
-other than padding raise SnapshotDamaged.
+Like the command-line tools, this module treats concatenated frames or streams as one file. It raises SnapshotDamaged if
+the input is truncated or has trailing data other than padding.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ _LEASE = 0x30
 
 
 class GrpcChangeFeed:
-    """A `ChangeFeed` backed by a gRPC watch on all keys. The caller closes the connection."""
+    """A `ChangeFeed` backed by a gRPC watch on all keys. The caller owns the connection."""
 
     def __init__(self, connection: MemberConnection, *, since: int | None, deadline: float) -> None:
         self._connection = connection
@@ -150,10 +150,9 @@ class GrpcChangeFeed:
                 self._call.cancel()
 
     def _read_watch(self, *, until_unfragmented: bool) -> Iterator[ReceivedChanges]:
-        """Yield key changes from the current watch until it closes, never splitting a revision.
+        """Yield key changes from the current watch until it closes. Revisions are never split.
 
-        If `until_unfragmented` is true, stop as soon as etcd delivers events in a response that is not split into
-        fragments.
+        If `until_unfragmented` is true, stop at the first unfragmented response that contains events.
         """
         revisions: list[list[bytes]] = []
         leases: set[int] = set()
@@ -284,8 +283,8 @@ class GrpcChangeFeed:
 def split_watch_response(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]]:
     """Split a serialized `WatchResponse` into events without fully parsing it.
 
-    Returns a list with a (revision, lease ID, bytes) tuple for each event, and a set with the protobuf field numbers of
-    the other fields in the response, excluding the header. Raises Malformed or IndexError if the message is invalid.
+    Returns a list of (revision, lease ID, bytes) tuples, and the set of other protobuf field numbers present, excluding
+    the header. Raises Malformed or IndexError if the message is invalid.
     """
     offset = 0
     end = len(raw)
@@ -316,7 +315,7 @@ def split_watch_response(raw: bytes) -> tuple[list[tuple[int, int, bytes]], froz
 
 
 def _revision_and_lease(raw: bytes, offset: int) -> tuple[int, int]:  # noqa: C901 - helper calls would double the cost
-    """Return `kv.mod_revision` and `kv.lease` of the event at `offset`, assuming that fields are in numeric order."""
+    """Return `kv.mod_revision` and `kv.lease` of the event at `offset`. Assumes ascending field numbers."""
     if raw[offset] == _TYPE:
         offset += 2
     if raw[offset] != _KV:

@@ -154,7 +154,7 @@ class ChannelDialer:
         self._is_closed = False
 
     def dial(self, seconds: float) -> MemberChannel:
-        """Connect to the server, and return a channel on which it has responded.
+        """Open a channel and wait for the server to respond.
 
         If no connection attempt succeeds within `seconds`, the first grpc.RpcError is raised.
         """
@@ -200,7 +200,7 @@ class ChannelDialer:
             return channel
 
     def _race(self, original: MemberChannel, seconds: float) -> MemberChannel:
-        """Open more channels while `original` is still connecting, and return the first that gets a response."""
+        """Race new channels against `original` while it connects, and return the first to respond."""
         stagger_seconds = self._dial_seconds / _MAX_CONNECTION_ATTEMPTS
         ends_at = self._monotonic() + seconds - min(seconds, stagger_seconds)
         completed: SimpleQueue[tuple[MemberChannel, Any]] = SimpleQueue()
@@ -235,10 +235,10 @@ class ChannelDialer:
 
 
 def _needs_relay(endpoint: Endpoint, material: TlsMaterial | None) -> bool:
-    """Return whether the connection must go through the local relay because gRPC cannot make it directly.
+    """Return whether the gRPC connection must go through the local relay.
 
-    The relay is needed if a tunnel is used or certificate verification is disabled. In both cases, the relay also
-    handles TLS.
+    gRPC cannot connect directly if a tunnel is used or certificate verification is disabled. In both cases, the relay
+    also handles TLS.
     """
     return endpoint.tunnel is not None or (material is not None and material.skips_verification)
 
@@ -363,9 +363,9 @@ class MemberConnection:
         return channel is not None and channel.is_proxy
 
     def pin(self, member_id: int | None) -> None:
-        """Send all later requests only to this member, or to any member if `member_id` is None.
+        """Route all subsequent requests to the given member. Pass None to allow any member.
 
-        Changing the pinned member cancels requests that are in progress.
+        Changing the pinned member cancels in-flight requests.
         """
         with self._dial_lock:
             if self._pinned_member_id == member_id:

@@ -1,4 +1,4 @@
-"""Specific errors and hints for failed connections to an etcd member, which gRPC reports only vaguely."""
+"""Translates generic gRPC connection failures into specific errors and hints."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""Reads the history of key changes that a running member has kept since its last compaction.
+"""Reads a running member's key history since the last compaction.
 
-- A first watch starts at an old revision. If that revision has been compacted, etcd responds with the compaction
-  revision, and a second watch replays all later changes in order. Reading stops at the revision that was current when
-  the watch was created.
-- Responses of any size are accepted, because the entire history is kept in memory anyway. Splitting responses into
-  fragments would put much more load on the member.
-- Kubernetes Events are discarded on arrival. They account for most writes and are not worth restoring.
+- The history is replayed by watching from an old revision. If that revision has been compacted, the watch is retried to
+  read all changes after the compaction revision. Reading stops at the revision that was current when the watch was
+  created.
+- Response size is unlimited, because the entire history is kept in memory anyway. Fragmented responses would put much
+  more load on the member.
+- Kubernetes Events are discarded. They account for most writes and are not worth restoring.
 - Past values are read one key at a time. These reads can fail, because kube-apiserver compacts the history every five
   minutes.
 """
@@ -108,8 +108,8 @@ class MemberHistory:
     def _watch(self, since: int) -> _WatchHistory:
         """Read the key changes from revision `since` to the current revision.
 
-        If `since` has been compacted, the result contains no changes, and its `compact_revision` is the revision of the
-        compaction. If `since` is still available, `compact_revision` is 0.
+        If `since` has been compacted, the result has no changes and its `compact_revision` is set. Otherwise,
+        `compact_revision` is 0.
         """
         deadline = RpcDeadline(self._deadline, monotonic=self._connection.monotonic)
         create_request = rpc_pb2.WatchCreateRequest(key=EVERY_KEY, range_end=EVERY_KEY, start_revision=since)

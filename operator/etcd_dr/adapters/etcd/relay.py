@@ -44,9 +44,9 @@ class TlsRelay:
         self._loop = LoopThread(f"relay {endpoint.address}")
 
     def listen(self, *, is_single_use: bool = False) -> str:
-        """Open a listening socket, and return the target address that gRPC uses to connect to it.
+        """Open a listening socket and return its gRPC target address.
 
-        Raises ValueError if the relay has been closed, as a closed gRPC channel does.
+        Raises ValueError if the relay is closed, for consistency with gRPC channels.
         """
         listener = socket.socket(socket.AF_UNIX)
         listener.bind("")

@@ -1,16 +1,16 @@
 """A thread-safe Kubernetes API client with hard timeouts and safe retries.
 
-- `seconds` limits a call, including its retries. Pass `CallLimits` instead to also limit each attempt. The connect
-  timeout never exceeds the read timeout.
-- Failures raise KubernetesError or a subclass, also during a watch. ApiUnreachable means that the server is
-  unavailable, and its subclass ApiSlow means that only this request timed out.
+- `seconds` is the total timeout, including retries. Pass `CallLimits` to add a per-attempt timeout. The connect timeout
+  never exceeds the read timeout.
+- All calls, including watches, raise KubernetesError on failure. ApiUnreachable means that the server is unavailable,
+  and its subclass ApiSlow means that a single request timed out.
 - The kubernetes library handles authentication, TLS and proxies. Requests use its connection pool directly, because its
-  request code took a quarter to a third of the CPU time of a write.
+  request layer accounted for 25-33% of the CPU time per write.
 - A 429 or 5xx response with a `Retry-After` value in seconds is retried up to ten times, as in client-go
-  (rest/with_retry.go). Dates and invalid values are ignored.
-- If the connection breaks, reads are retried, as in client-go (rest/request.go). A write is retried once, and only with
-  `CallLimits`. Such writes must include a fixed name, a UID or a resourceVersion, so that a duplicate causes a
-  conflict.
+  (rest/with_retry.go). Other `Retry-After` formats are ignored.
+- After a connection error, reads are retried, as in client-go (rest/request.go). Writes are retried once if
+  `CallLimits` is passed. Such writes must include a fixed name, a UID or a resourceVersion, so that a duplicate causes
+  a conflict.
 - Credentials are reloaded when they expire. If the server rejects them, they are reloaded and the request is retried
   once. This is safe for writes, because the server has not processed the request.
 """
@@ -123,9 +123,9 @@ def sleep(seconds: float) -> None:
 
 @dataclass(frozen=True, slots=True)
 class CallLimits:
-    """Timeouts for each attempt and for the entire API call.
+    """Per-attempt and overall timeouts for an API call.
 
-    A call with these limits raises ApiSlow if it times out while the server still responds to other requests.
+    A timeout raises ApiSlow if the server is otherwise responsive.
     """
 
     attempt_seconds: float
@@ -138,7 +138,7 @@ CallTimeout = float | CallLimits
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """An event in a watch stream. The document of a BOOKMARK event contains only a newer resourceVersion."""
+    """An event in a watch stream. For BOOKMARK events, `document` contains only a newer resourceVersion."""
 
     kind: WatchKind
     document: KubernetesObject

@@ -17,11 +17,11 @@ _MICRO_TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.%fZ"
 
 
 class KubernetesLeases:
-    """Stores the leader election state of a group of operator replicas in one Lease per etcd cluster.
+    """Stores the operator's leader election state, using one Lease per etcd cluster.
 
-    A label on each Lease identifies the group. The leader's status and requests to take over leadership (`wanted_by`)
-    are stored in annotations, so that the Lease fields keep their standard meaning. `seconds` is the timeout for each
-    API call.
+    A label on each Lease identifies the replica group. Takeover requests (`wanted_by`) and the leader's status are
+    stored in annotations, so that the Lease fields keep their standard meaning. `seconds` is the timeout for each API
+    call.
     """
 
     def __init__(self, api: KubernetesApi, *, group: str, clusters: Iterable[str], seconds: float) -> None:

@@ -103,7 +103,7 @@ def _load_kubeconfig(files: str, selected: _KubeconfigContext) -> KubernetesLogi
 
 
 def _reload(load: Callable[[], KubernetesLogin], server: str) -> KubernetesLogin | None:
-    """Reload the credentials. Return None if they cannot be read or now belong to a different server."""
+    """Reload the credentials. Return None if they cannot be read or the server has changed."""
     try:
         login = load()
     except ConfigError:
@@ -132,7 +132,7 @@ class Impersonation:
 
 @dataclass(frozen=True, slots=True)
 class _KubeconfigContext:
-    """The settings of the selected kubeconfig context that the kubernetes library does not provide."""
+    """Kubeconfig context settings that the Kubernetes client library does not expose."""
 
     context: str | None
     cluster: str

@@ -125,10 +125,10 @@ class StatefulSetMembers:
         return replace(endpoint, tunnel=tunnel)
 
     def refresh(self) -> None:
-        """Read the StatefulSet again and update the discovered connection settings.
+        """Reload the StatefulSet and update the discovered connection settings.
 
-        If the read fails, the last successful result is kept. If there is no such result, the configured settings are
-        used, provided that they are sufficient to connect.
+        On failure, keep the previously discovered settings. If there are none, fall back to the configured settings if
+        they are sufficient to connect.
         """
         self._refreshed_at = self._monotonic()
         configured = self._configured
@@ -331,8 +331,8 @@ def _client_urls(members: Sequence[PodEtcd], files: CredentialFinder) -> tuple[t
 def _hosts(members: Sequence[PodEtcd], report: StatefulSetReport) -> Iterator[tuple[str, str]]:
     """Yield a (host, pod name) pair for every advertised hostname and pod IP address.
 
-    Several pods may advertise the same Service name. Running pods are yielded last, so that a dictionary built from the
-    pairs maps such a name to a running pod.
+    Several pods may advertise the same Service name. Running pods are yielded last, so they take precedence when the
+    pairs are converted to a dict.
     """
     for etcd in sorted(members, key=lambda etcd: "running" in report.status(etcd.pod).get("state", {})):
         urls = [*etcd.urls("advertise-client-urls"), *etcd.urls("initial-advertise-peer-urls")]
@@ -346,9 +346,9 @@ def _pod_ips(etcd: PodEtcd, report: StatefulSetReport) -> set[str]:
 
 
 def _is_directly_reachable(members: Sequence[PodEtcd], report: StatefulSetReport) -> bool:
-    """Return whether this machine can connect to any of the pods by its hostname.
+    """Return whether any pod is reachable by hostname from this machine.
 
-    The check runs in a thread with a short timeout, because a failing DNS lookup can take a minute.
+    The check runs in a thread with a short timeout, because a DNS lookup can take a minute to fail.
     """
     result: SimpleQueue[bool] = SimpleQueue()
 

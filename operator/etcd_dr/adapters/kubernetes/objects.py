@@ -1,6 +1,6 @@
 """API discovery and access to Kubernetes objects of any kind.
 
-Objects are sent in the encoding in which etcd stored them.
+Objects are sent in their original storage encoding.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ _RETRY_BUDGET_SECONDS = 120.0
 
 
 class KubernetesObjects:
-    """An `ObjectServer` implementation that uses the Kubernetes API. Closing it also closes `api`.
+    """An `ObjectServer` backed by the Kubernetes API. Closing it also closes `api`.
 
-    If an overloaded server responds with a Retry-After header, this class calls `pause` to wait before retrying. Each
-    API call waits for at most two minutes.
+    If the server sends a Retry-After header, the client calls `pause` and then retries. The retry budget is two minutes
+    per API call.
     """
 
     def __init__(

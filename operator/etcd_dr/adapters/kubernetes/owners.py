@@ -3,14 +3,13 @@
 Detection does not modify the cluster. It reports the commands that pause each owner.
 
 - Each function in `_DETECTORS` recognizes one kind of owner from the StatefulSet's labels, annotations, owner
-  references or pod template. The functions are listed in the order in which the owners must be paused, so an owner
-  precedes the owners that it manages.
+  references or pod template. The list is in the order in which owners must be paused, with parent controllers first.
 - If access to an owner's resource is denied, or the resource is in another cluster, the owner's state is reported as
   unknown and no error is raised.
 - The pause commands never restart a pod, because Bitnami's scripts delete data when a pod stops or starts.
-- The user can add an annotation to confirm that an owner is paused. The annotation's value is normally an expiration
-  time, so that a forgotten annotation does not apply to the next incident. For a controller that never modifies the
-  StatefulSet, the value can be `true`.
+- The user can add an annotation to confirm that an owner is paused. Its value is normally an expiration time, so that a
+  forgotten annotation does not carry over to the next incident. For a controller that never modifies the StatefulSet,
+  the value can be `true`.
 """
 
 from __future__ import annotations
@@ -139,11 +138,11 @@ def _annotation_commands(namespace: str, resource: str, name: str, values: Mappi
 def _argo_application(scan: _OwnerScan) -> str:
     """Return the name of the Argo CD Application that tracks the StatefulSet, or "" if there is none.
 
-    The name has the form `NAME` or `NAMESPACE_NAME`. Argo CD's tracking annotation is ignored if it refers to another
-    object, because an operator may have copied the annotation from its own resource.
+    The name has the form `NAME` or `NAMESPACE_NAME`. The tracking annotation is ignored if it refers to another object,
+    because an operator may have copied it from a custom resource.
 
-    Before version 3.0, Argo CD tracks objects with a label. Because most Helm charts set the same label, it is used
-    only if Argo CD is a field manager of the StatefulSet. See "Resource Tracking" in the Argo CD documentation.
+    Argo CD versions before 3.0 track objects by label. Most Helm charts set the same label, so the label is ignored
+    unless Argo CD is a field manager of the StatefulSet. See "Resource Tracking" in the Argo CD documentation.
     """
     application, _, tracked = scan.annotation_or_label("argocd.argoproj.io/tracking-id").partition(":")
     if tracked:
@@ -382,10 +381,10 @@ def _detect_other_controllers(scan: _OwnerScan) -> Iterator[OwningController]:
 def _detect_bitnami_script(
     scan: _OwnerScan, setting: ScriptSetting, disarm: Callable[[list[str]], list[str]]
 ) -> Iterator[OwningController]:
-    """Yield an `OwningController` that describes a Bitnami script, if it is enabled or marked as paused.
+    """Yield an `OwningController` for a Bitnami script that is enabled or marked as paused.
 
-    Disabling the script in the pod template does not affect pods that are already running. The `disarm` callback
-    returns the commands that disable the script in those pods.
+    Changing the pod template does not affect running pods, so `disarm` must return commands that disable the script in
+    those pods.
     """
     report = scan.report
     is_set = setting.is_in_template(report)
@@ -462,9 +461,9 @@ _DETECTORS = (
 def find_owners(
     api: KubernetesReader, report: StatefulSetReport, *, now: datetime | None = None
 ) -> tuple[OwningController, ...]:
-    """Return the controllers and scripts that could interfere with the recovery of a StatefulSet.
+    """Return the controllers and scripts that could interfere with a StatefulSet recovery.
 
-    The result includes those that are already paused. Only resources that the StatefulSet refers to are queried.
+    Paused controllers are included. Only resources referenced by the StatefulSet are queried.
     """
     if report.statefulset is None:
         return ()

@@ -34,8 +34,7 @@ _STALL_SECONDS = 60.0  # applies within a frame; the caller enforces timeouts be
 class PortForward:
     """A `Tunnel` that forwards connections to a pod's port, using one thread per connection.
 
-    Set `is_loopback_closed` if etcd does not listen on the pod's localhost address, which is the address that a
-    port-forward connects to.
+    Port-forwarding connects to localhost in the pod. Set `is_loopback_closed` if etcd does not listen on that address.
     """
 
     def __init__(
@@ -189,10 +188,10 @@ class PortForward:
 
 
 def raise_if_forward_is_denied(api: StatefulSetApi, pod: str, *, seconds: float) -> None:
-    """Open and close a port-forward to a running pod, and raise ApiDenied if that is not permitted.
+    """Attempt a port-forward to a running pod, and raise ApiDenied if it is forbidden.
 
-    Other failures are ignored, because the pod used in this test does not listen on any port, and the caller tests
-    connectivity separately with `exec`.
+    Other failures are ignored, because the test pod has no open ports and the caller checks connectivity separately
+    with `exec`.
     """
     path = f"{api.path_of('pods', pod)}/portforward"
     try:

@@ -65,7 +65,7 @@ class CredentialFinder:
         )
 
     def find_key_pair(self, etcd: PodEtcd) -> tuple[InMemoryFile, InMemoryFile] | None:
-        """Return a client certificate and its key, or None if etcd does not require one or none is found."""
+        """Return a client certificate and key, or None if they are not required or cannot be found."""
         cert, key = (self.file_at(etcd, etcd.etcdctl_options.get(name, "")) for name in ("cert", "key"))
         if cert is not None and key is not None:
             return cert, key

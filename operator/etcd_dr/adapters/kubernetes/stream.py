@@ -41,9 +41,9 @@ class PodStream:
             self._websocket.send_frame(_LargeFrame(1, 0, 0, 0, ABNF.OPCODE_BINARY, 0, message))
 
     def wait(self, seconds: float, *, other: socket.socket | None = None) -> tuple[bool, bool]:
-        """Wait for incoming data, and return two flags that indicate whether this stream and `other` are readable.
+        """Wait for data on this stream or `other`, and return whether each is readable.
 
-        Call this method in a loop, because it returns early when a keepalive ping is due.
+        Call this in a loop, because it returns early when a keepalive ping is due.
         """
         poller = select.poll()
         poller.register(self._connection, select.POLLIN)
@@ -61,7 +61,7 @@ class PodStream:
         return is_readable, other is not None and other.fileno() in readable
 
     def receive(self, *, seconds: float) -> bytes | None:
-        """Return the next message, empty bytes for a ping or pong, or None if the server closed the stream."""
+        """Return the next message, `b""` for a ping or pong, or None if the server closed the stream."""
         self._websocket.settimeout(seconds)
         opcode, message = self._websocket.recv_data(control_frame=True)
         self._next_ping = time.monotonic() + PING_SECONDS

@@ -79,8 +79,8 @@ class StatefulSetVolumes:
     def _reserve(self, name: str, claim: str) -> tuple[Document, Document | None]:
         """Reserve a PersistentVolume for a PVC, and return both objects. The PVC is None if it does not exist.
 
-        The volume is read before the PVC. In the opposite order, this method could miss a binding that was established
-        between the two reads, and undo it.
+        The volume must be read before the PVC. Otherwise, a binding created between the two reads could be missed and
+        overwritten.
         """
         try:
             volume: Document = self._api.get(f"{VOLUMES_PATH}/{name}")

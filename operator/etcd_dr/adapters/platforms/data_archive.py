@@ -29,7 +29,7 @@ _MAX_BLOCKS_PER_CHUNK = 64
 
 @dataclass(frozen=True, slots=True)
 class DatabaseDelta:
-    """The blocks in which a restored database differs from its snapshot, and the database's hex SHA-256 digest."""
+    """A block-level diff from a snapshot to the restored database, plus the database's hex SHA-256 digest."""
 
     blocks: Sequence[int]
     digest: str

@@ -1,14 +1,11 @@
 """Inspects, exports, replaces and restores a member's data directory on any platform.
 
 - Transferred files are verified against their SHA-256 digests on the node before they are renamed into place.
-- A running member can modify its database while the database is being read. Values read from individual pages are
-  therefore used only if the database did not change during the read. For example, it does not change while the member
-  waits for quorum.
-- Deleted files that etcd still has open may be the last copy of the data, so they are read through /proc. Empty
-  directories are created in place of the deleted directories, because etcd exits if they are missing.
+- A running member can modify its database at any time, so page reads are discarded if the file changed during the read.
+- Deleted files that etcd still has open may be the last copy of the data, so they are read through /proc. Deleted
+  directories are recreated, because etcd exits if they are missing.
 
-Except for `KEEP_ALIVE`, the scripts in this module are read-only. The scripts that move data are in the `scripts`
-module.
+All scripts here are read-only except `KEEP_ALIVE`. Scripts that move data are in the `scripts` module.
 """
 
 from __future__ import annotations
@@ -211,11 +208,10 @@ class DataDirectory:
         reads_pages: bool = True,
         is_best_effort: bool = False,
     ) -> NodeReport:
-        """Inspect the data directory, and return a copy of `report` that includes its state.
+        """Inspect the data directory, and return a copy of `report` with the results.
 
-        The database metadata is also read if `reads_pages` is true or the data disk is not mounted. If `is_best_effort`
-        is true, reading the metadata may use at most half of the session's remaining time, and the metadata is skipped
-        if the read times out.
+        Database metadata is also read if `reads_pages` is true or the data disk is not mounted. With `is_best_effort`,
+        this read is limited to half of the remaining session timeout and is skipped if it takes longer.
 
         Raises NodeUnreachable or NodeDenied if the directory cannot be inspected.
         """
@@ -368,11 +364,11 @@ class DataDirectory:
             self._run(scripts.RECEIVE, *arguments, feed=archive_feed(source))
 
     def install_fetched(self, source: Path, fetching: Callable[[str], AbstractContextManager[object]]) -> int | None:
-        """Install the data directory `source` on a node that downloads the snapshot itself.
+        """Install the data directory `source` by having the node download the snapshot.
 
-        Only the differences between `source` and the snapshot are sent to the node. The `fetching` callback takes a
-        directory on the node and returns a context manager, which starts the download on entry (see `adapters.fetcher`)
-        and waits for the download to finish on exit.
+        Only the differences between `source` and the snapshot are uploaded. `fetching` takes a directory on the node
+        and returns a context manager that starts the download in `__enter__` and waits for it in `__exit__` (see
+        `adapters.fetcher`).
 
         Returns the number of database bytes sent, or None if the data was already installed.
         """

@@ -121,10 +121,7 @@ def _client_files(
     *,
     to_host_path: Callable[[str], str],
 ) -> Iterator[NodeClientFiles]:
-    """Yield the certificate files that might work for connecting to etcd as a client.
-
-    Dedicated client certificates are yielded first.
-    """
+    """Yield candidate certificate files for connecting to etcd, dedicated client certificates first."""
     etcd_ca = to_host_path(settings.get("trusted-ca-file", ""))
     ca = api_server.get("etcd-cafile") or environment.get("ETCDCTL_CACERT") or etcd_ca
     yield NodeClientFiles(ca, environment.get("ETCDCTL_CERT", ""), environment.get("ETCDCTL_KEY", ""))

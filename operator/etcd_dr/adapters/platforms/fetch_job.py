@@ -46,10 +46,9 @@ _STARTING_REASONS = (None, "ContainerCreating", "PodInitializing")
 
 
 class FetchingPod(ShellNode):
-    """A `FetchingNode` that represents an etcd pod and uses a Job to download snapshots.
+    """A `FetchingNode` that downloads snapshots for an etcd pod by running a Job.
 
-    The `pod_template` callback returns a new template for the Job's pod, which has the same mounts and runs on the same
-    Kubernetes node as the member's utility pod.
+    `pod_template` builds the Job's pod template, with the same mounts and Kubernetes node as the member's utility pod.
     """
 
     def __init__(
@@ -116,7 +115,7 @@ class FetchJob:
 
     @contextmanager
     def fetching(self, directory: str, download: Download) -> Iterator[None]:
-        """Start the download Job when the context is entered, and wait for the download when the context exits.
+        """Return a context manager that starts the download Job on entry and waits for it on exit.
 
         A Job that is already running is reused. Raises NodeFault or KubernetesError on failure.
         """

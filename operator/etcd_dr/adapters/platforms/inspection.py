@@ -215,7 +215,7 @@ class NodeProbe:
     ) -> NodeReport:
         """Return a copy of `report` that includes the state of the data directory.
 
-        If the probe is run by the `doctor` command, the TLS files are also inspected.
+        For the `doctor` command, the TLS files are also inspected.
         """
         if (etcd := report.etcd) is None:
             return report

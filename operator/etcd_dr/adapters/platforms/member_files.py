@@ -152,7 +152,7 @@ def _newest_snapshot(files: MemberFiles) -> RaftSnapshot | None:
 def _find_v2_requests(files: MemberFiles, *, after_index: int) -> tuple[V2Request, ...]:
     """Return a sample of the v2 API requests in the WAL.
 
-    Writes by users are listed before the `QGET` requests that health probes send.
+    User writes are listed first, followed by `QGET` requests from health probes.
     """
     requests: list[V2Request] = []
     marker_offsets = files.find_v2_markers(wal_files_after(files.logs, after_index))

@@ -47,7 +47,7 @@ class EtcdService(ABC):
     def inspect(self, probe: NodeProbe) -> NodeReport:
         """Inspect the node and return a report.
 
-        Raises NodeError or ConfigError on failure, except when the inspection is run by the `doctor` command.
+        Failures raise NodeError or ConfigError, unless the caller is `etcd-dr doctor`.
         """
 
     @abstractmethod
@@ -308,8 +308,8 @@ def _config_file(service: EtcdService) -> str:
 def _with_database_metadata(report: NodeReport, launch: LaunchConfig, session: NodeSession) -> NodeReport:
     """Add database metadata to the report if etcd is running but may never have served requests.
 
-    The other members may be trying to reach this member at an outdated address. Because the member does not respond to
-    requests, its database has to be read to detect that problem.
+    The metadata shows whether the member is registered at an outdated address. It is read from disk because the member
+    does not respond to requests.
     """
     if report.is_running is not True or has_served(report.log_tail):
         return report
@@ -331,7 +331,7 @@ def _with_records(report: NodeReport, launch: LaunchConfig, session: NodeSession
 
 @dataclass(frozen=True, slots=True)
 class NodeGroup:
-    """A `ControlPlane` that owns a fixed list of nodes, in the configured order."""
+    """A `ControlPlane` backed by a fixed list of nodes, in configuration order."""
 
     platform: str
     nodes: Sequence[ShellNode]

@@ -38,7 +38,7 @@ class ExecInterrupted(Exception):
 
 
 class _InputClosed(Exception):
-    """The command accepts no more input."""
+    """The command's stdin is closed."""
 
 
 def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: float) -> PodStream:

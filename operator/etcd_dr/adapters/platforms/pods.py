@@ -182,10 +182,10 @@ class PodNode(FetchingPod):
         return super().revert_file(path, recovery_id=recovery_id, deadline=deadline)
 
     def _prepare_write(self, path: str, deadline: float) -> None:
-        """Prepare to write to `path` by requesting writable mounts if the path is on a PVC.
+        """Request writable mounts if `path` is on a PVC.
 
-        If the path is in a mounted Secret or ConfigMap, the mounts remain read-only. Raises NodeFault if the path is
-        anywhere else, because the file would be lost when the utility pod is deleted.
+        Secret and ConfigMap mounts remain read-only. Raises NodeFault for any other location, because a file written
+        there would be lost when the utility pod is deleted.
         """
         statefulset = self.service(deadline).report.statefulset
         if statefulset is None or statefulset.pvc_for_path(path, self.name) is not None:
@@ -247,10 +247,9 @@ class PodService(EtcdService):
 
     @property
     def has_no_volume(self) -> bool:
-        """Whether the pod has no PVC that is bound to a volume.
+        """Whether the pod lacks a bound PVC.
 
-        If this is true, do not start a utility pod to inspect the member, because Kubernetes would provision a new
-        volume.
+        If so, do not start a utility pod to inspect the member, because Kubernetes would provision a new volume.
         """
         return not any(claim and claim["spec"].get("volumeName") for claim in self._claims.values())
 

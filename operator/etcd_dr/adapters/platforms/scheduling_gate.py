@@ -73,9 +73,9 @@ class SchedulingGate:
     ) -> StatefulSet:
         """Add the scheduling gate to the pod template, and return the updated StatefulSet.
 
-        The method waits until the StatefulSet controller has observed the change. The first time it is called during a
-        recovery, it also records which members in `report` were supposed to be running. If `scales_up` is true, a
-        StatefulSet that was scaled to zero is scaled up to one replica per member.
+        Blocks until the StatefulSet controller observes the change. The first call in a recovery also records which
+        members in `report` are expected to be running. If `scales_up` is true and the StatefulSet has zero replicas, it
+        is scaled to one replica per member.
         """
 
         def build_patch(statefulset: StatefulSet) -> Document:
@@ -153,8 +153,8 @@ class SchedulingGate:
     def release(self, *, starts_waiting: bool, until: float) -> tuple[str, ...]:
         """Remove the scheduling gate by restoring the original pod template and update strategy.
 
-        Returns the names of the pods that the gate was blocking. If there are such pods and `starts_waiting` is false,
-        their names are returned without making any changes.
+        Returns the names of the gated pods. If any pods are gated, the gate is removed only if `starts_waiting` is
+        true.
         """
         report = self.pods.report(with_volumes=False)
         if report.statefulset is None:

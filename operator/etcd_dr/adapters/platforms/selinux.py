@@ -38,7 +38,7 @@ class SelinuxLevels:
 
     @property
     def required(self) -> str:
-        """The level that a pod needs for access to the volume, or "" if any level works."""
+        """The SELinux level required to access the volume, or "" if unrestricted."""
         return self.volume if self.process and ":" in self.volume else ""
 
 

@@ -99,7 +99,7 @@ class Shell(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NodeSession:
-    """Runs a series of scripts on one node. All scripts must finish by the monotonic clock time `until`."""
+    """Runs a series of scripts on one node. `until` is their shared deadline, in monotonic time."""
 
     shell: Shell
     until: float
@@ -275,7 +275,7 @@ class SshShell:
     def forward_command(self, destination: str, *, options: Sequence[str] = ()) -> list[str]:
         """Return an ssh command that forwards its standard input and output to `destination`.
 
-        `destination` is a `host:port` address, which is resolved and contacted from the node.
+        `destination` is a `host:port` address as seen from the node.
         """
         program, *arguments = self._ssh_command()
         return [program, *(f"-o{option}" for option in options), *arguments, "-W", destination, "--", self._address]

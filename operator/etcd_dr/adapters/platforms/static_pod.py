@@ -82,7 +82,7 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
 class StaticPodService(EtcdService):
     """Controls the etcd static pod on one node.
 
-    `address` is used to reach the node's API server if that server does not advertise an address.
+    `address` is the fallback address for the node's API server, used if none is advertised.
     """
 
     def __init__(self, session: NodeSession, settings: StaticPodSection, *, address: str = "") -> None:
@@ -295,8 +295,8 @@ class StaticPodService(EtcdService):
     def _move_away(self, *files: str, also_find: Sequence[str] = ()) -> tuple[list[str], dict[str, _PodManifestFile]]:
         """Move static pod manifests to the recovery directory, so that the kubelet stops their pods.
 
-        Returns a list of the `files` that were in the manifests directory before the recovery, and a dictionary of all
-        manifests that were found, keyed by file name. Manifests in `also_find` are looked up but not moved.
+        Returns (names of the manifests that were active before the recovery, all manifests found by file name).
+        Manifests in `also_find` are looked up but not moved.
         """
         directories = (self._manifests_dir, self._parent_dir, self.recovery_dir)
         probe = NodeProbe(self.session, is_for_doctor=False)

@@ -1,15 +1,14 @@
 """Inspects and controls etcd when it runs as a systemd unit.
 
-- To keep a unit stopped, even across reboots, this module adds a drop-in file with an assertion that fails. Anyone who
-  tries to start the unit sees the reason. Masking is not used, because a unit file under /etc cannot be masked there
-  and takes precedence over a mask under /run (systemctl(1), mask).
-- To make etcd join a cluster, a second drop-in adds flags to its command line. Settings that came from environment
-  variables are overridden in an environment file instead, because etcd rejects a setting that is given as both a flag
-  and a variable. `restore_launch` removes the second drop-in.
-- The state of each unit before the recovery is recorded under `state_dir`, keyed by recovery ID. A failed unit is
-  recorded as running. A unit that was stopped manually stays stopped.
-- After starting a unit, this module does not wait for it to become ready, because etcd reports readiness only after it
-  has quorum.
+- To keep a unit stopped across reboots, this module adds a drop-in file with a failing assertion, which shows the
+  reason on any attempt to start the unit. Masking does not work for unit files in /etc: they occupy the path of a
+  persistent mask and override a runtime mask (systemctl(1), mask).
+- To make etcd join a cluster, a second drop-in adds command-line flags. Environment variables are overridden in an
+  environment file instead, because etcd rejects a setting that is given as both a flag and a variable. `restore_launch`
+  removes the second drop-in.
+- Each unit's original state is saved under `state_dir`, keyed by recovery ID. A failed unit is treated as running. A
+  manually stopped unit stays stopped.
+- Starting a unit does not wait for readiness, because etcd reports readiness only after it has quorum.
 
 The parsers rely on the following behavior (systemd.service(5), systemd.exec(5)):
 
@@ -173,10 +172,10 @@ class SystemdUnit:
         return replace(server, environment_files=self.environment_files) if server is not None else None
 
     def settings(self, environment_files: Iterable[str], *, script: bytes = b"") -> tuple[str, EtcdSettings]:
-        """Return the program that the unit runs and the etcd settings that the unit defines.
+        """Return the unit's executable and etcd settings.
 
-        `environment_files` contains the text of the unit's environment files. If the program is a wrapper script, pass
-        its contents as `script`.
+        `environment_files` contains the text of the unit's environment files. If the executable is a wrapper script,
+        pass its contents as `script`.
         """
         environment = self.environment(environment_files)
         command = self.command(environment)

@@ -492,8 +492,8 @@ class UtilityPodShell:
     ) -> None:
         """Create the utility pod and wait until it is running.
 
-        The pod uses the SELinux level `level`, or `preferred_level` if `level` is empty. If admission control rejects
-        `preferred_level`, the pod is created without that level.
+        `level` sets the pod's SELinux level. If it is empty, `preferred_level` is tried instead, and is dropped if
+        admission control rejects it.
         """
         self._delete_and_wait(until)
         pod = build_utility_pod(

@@ -151,8 +151,7 @@ class FileTree:
     def to_store_error(self, error: OSError, key: str) -> StoreError:
         """Convert an OSError to a StoreError.
 
-        If ENOENT could mean that the object does not exist, the caller must handle that case before calling this
-        method.
+        Callers must handle ENOENT for missing objects before calling this method.
         """
         number = error.errno or 0
         mapping = next((mapping for mapping in _ERRNO_MAPPINGS if number in mapping.errnos), _ERRNO_MAPPINGS[-1])

@@ -103,10 +103,10 @@ class TalosMemberFiles:
 
 
 def _find_last_v2_marker(chunks: Iterable[bytes]) -> int | None:
-    """Return the offset of the last marker of an etcd v2 request in a WAL file, or None if none is found.
+    """Return the offset of the last v2 request marker in a WAL file, or None if there is none.
 
-    Each WAL record has an 8-byte header, which consists of a 7-byte length and a byte that encodes the padding
-    (wal/encoder.go). The search stops at a length of zero, which marks the end of the data that etcd has written.
+    Each WAL record has an 8-byte header: seven bytes for the length and one for the padding size (wal/encoder.go). The
+    search stops at the first zero-length record, which marks the end of the log.
     """
     marker_offset: int | None = None
     buffer = b""

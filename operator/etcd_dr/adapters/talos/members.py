@@ -178,12 +178,12 @@ class TalosNodes:
 class TalosConnector:
     """An `EtcdConnector` whose endpoints are Talos nodes, such as `talos://10.0.0.2:50000`.
 
-    If etcd client certificates are configured, `etcd` is a connector that reaches the same members directly. `scratch`
-    provides the temporary space needed to compute HashKV from a second snapshot.
+    If etcd client certificates are configured, `etcd` connects to the same members directly. `scratch` provides
+    temporary space for HashKV, which is computed by taking an extra snapshot.
 
-    If `is_lenient` is set and the Talos call for etcd's status is unavailable, an empty status is returned, so that
-    snapshots can still be taken. That call does not exist before Talos 1.5, and the os:etcd:backup role cannot use it
-    before versions 1.9.6 and 1.10.1.
+    If `is_lenient` is set and the Talos etcd status API is unavailable, an empty status is returned so that snapshots
+    can still be taken. That API was added in Talos 1.5, and the os:etcd:backup role gained access to it in 1.9.6 and
+    1.10.1.
     """
 
     fleet: TalosNodes
@@ -208,7 +208,7 @@ class TalosConnector:
 
 @dataclass(frozen=True, slots=True)
 class TalosMember:
-    """An `EtcdMember` that uses a node's Talos API and, if configured, its etcd API. It owns both connections."""
+    """An `EtcdMember` that manages connections to a node's Talos API and, optionally, its etcd API."""
 
     node: TalosNode
     endpoint: str

@@ -402,7 +402,7 @@ def _to_service_report(row: machine_pb2.ServiceInfo) -> ServiceReport:
 
 
 def _shorten(text: str) -> str:
-    """Shorten a long message by removing its middle. The end is kept, because Talos reports the outcome there."""
+    """Truncate a long message in the middle, because Talos reports the outcome at the end."""
     text = collapse_whitespace(text)
     half = _MAX_MESSAGE_LENGTH // 2
     return text if len(text) <= _MAX_MESSAGE_LENGTH else f"{text[:half]}…{text[-half:]}"

@@ -214,9 +214,9 @@ class _DeletionBurst:
 
 
 def _preview_commands(rows: Sequence[_DeletionRow]) -> Iterator[str]:
-    """Yield one dry-run restore command for each group of deletions that happened close together.
+    """Yield one dry-run restore command for each burst of deletions.
 
-    Each command restores a namespace to its state just before those deletions. `rows` must be sorted newest first.
+    Each command restores a namespace to its state just before the burst. `rows` must be sorted newest first.
     """
     bursts: list[_DeletionBurst] = []
     for row in rows:

@@ -28,8 +28,8 @@ def find_nodes(
 ) -> Target:
     """Discover the cluster's nodes and return a target that includes them.
 
-    If `is_required` is set, an error is raised when the store cannot be read or a node rejects the SSH login. Such a
-    node must not be ignored, because it is still running and may have newer data than the snapshot to be restored.
+    If `is_required` is set, an unreadable store or a rejected SSH login raises an error. A node that rejects the login
+    is still running and may have newer data than the snapshot, so it must not be ignored.
     """
     if target.server is not None:
         raise managed_cluster_error(target.server)
@@ -55,9 +55,9 @@ def find_nodes(
 
 
 def _newest_manifest(archive: Archive) -> Manifest | None:
-    """Return the snapshot manifest that best describes the cluster's current nodes, or None if there is none.
+    """Return the snapshot manifest that best describes the cluster's current nodes, if any.
 
-    The manifest does not have to belong to the snapshot that will be restored.
+    It may come from a snapshot other than the one being restored.
     """
     catalog = read_catalog(archive)
     # Unsigned snapshots are usable here, because the user confirms every address that comes from the store.

@@ -97,9 +97,9 @@ def as_sentence(text: str) -> str:
 
 
 def _headline(assessment: Assessment) -> tuple[str, str]:
-    """Return the text and style of the headline for a cluster assessment.
+    """Return the headline text and style for a cluster assessment.
 
-    The headline shows a data loss warning if there is one, and the quorum status if there is not.
+    A data loss warning takes precedence over the quorum status.
     """
     if assessment.data_warning:
         return assessment.data_warning, "bad"
@@ -121,11 +121,10 @@ def _headline(assessment: Assessment) -> tuple[str, str]:
 def quorum_lines(
     assessment: Assessment, lock: RecoveryLock | None = None, *, paste: HintCompleter | None = None
 ) -> Page:
-    """Yield the assessment headline and the warnings that the user must read before starting a recovery.
+    """Yield the assessment headline and the warnings to show before a recovery.
 
-    If an earlier recovery has not finished, `lock` is the lock that it still holds. If `paste` is given and the cluster
-    has lost data, the output suggests a command that restores the data. Omit `paste` if the current command already
-    offers to restore the data.
+    `lock` is the lock of an unfinished recovery, if any. Pass `paste` to suggest a restore command when data has been
+    lost. Omit it if the current command already offers a restore.
     """
     text, style = _headline(assessment)
     regression = assessment.regression
@@ -186,7 +185,7 @@ def assessment_page(
 
 
 def assessment_sentences(assessment: Assessment) -> frozenset[str]:
-    """Return the sentences that the assessment page covers, so that other sections can avoid repeating them."""
+    """Return the sentences in the assessment output, so that other sections do not repeat them."""
     evidence = (sentence for member in assessment.members for sentence in member.evidence)
     return frozenset([assessment.reason, assessment.data_conflict, describe_histories(assessment), *evidence])
 
@@ -348,10 +347,10 @@ def candidate_block(
 
 
 def merge_similar(sentences: Iterable[str], *, placeholder: str = "") -> Iterator[str]:
-    """Yield the sentences, merging any that are identical except for a leading `NAME: ` prefix.
+    """Yield the sentences, merging any that differ only in their `NAME: ` prefix.
 
-    For example, "a: is down" and "b: is down" become "a, b: is down". If `placeholder` is given, it replaces each name
-    that is repeated in the body of a merged sentence.
+    For example, "a: is down" and "b: is down" become "a, b: is down". If the name also appears later in a merged
+    sentence, it is replaced with `placeholder`, if given.
     """
     groups: dict[str, list[tuple[str, str]]] = {}
     for sentence in dict.fromkeys(sentences):
@@ -424,7 +423,7 @@ def _difference_hint(difference: EnvironmentDifference) -> str:
 
 
 def _discarded_writes_lines(plan: Plan) -> list[str]:
-    """Return lines that explain where to find the writes that a rollback discards.
+    """Return instructions for finding the writes that a rollback discards.
 
     The list is empty unless the plan rolls back a cluster that still has quorum.
     """

@@ -191,10 +191,9 @@ def _next_commands(status: RecoveryStatus) -> HintBlock:
 
 
 def instruction_part(instruction: str) -> PageElement:
-    """Render the instruction for a recovery step that the user must perform manually.
+    """Render the instructions for a manual recovery step.
 
-    A single-line instruction is not wrapped, because in plans from earlier releases that line includes the command to
-    run.
+    Single-line instructions are not wrapped, because they contain a shell command in plans created by earlier releases.
     """
     return hint_block(instruction, label="  ") if "\n" in instruction else (f"  {instruction}", "whole")
 

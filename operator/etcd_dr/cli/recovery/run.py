@@ -85,8 +85,7 @@ from etcd_dr.workflows.recovery.session import IDENTITY_FLAG, NO_CHOICE, Recover
 def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
     """Return the command-line flags that recreate a recovery plan. Each flag is preceded by a space.
 
-    The flags specify the restore point explicitly, because a newer snapshot may exist by the time the user runs a
-    command with them.
+    The restore point is specified explicitly, because a newer snapshot may exist by the time the flags are used.
     """
     options = choice.options
     is_restore = chosen.way is RecoveryMethod.RESTORE

@@ -144,9 +144,9 @@ def _discover_nodes(
 
 @contextmanager
 def _add_flags_to_hints(state_dir_flags: Sequence[str], resume_flags: Sequence[str]) -> Iterator[None]:
-    """Catch an error, add the user's flags to the commands that it suggests, and raise it again.
+    """Re-raise errors with the user's flags added to any suggested commands.
 
-    Without these flags, the suggested commands would fail a check that the user has already chosen to override.
+    Without these flags, the commands would fail a check that the user has already overridden.
     """
     try:
         yield

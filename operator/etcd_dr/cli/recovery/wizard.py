@@ -74,10 +74,10 @@ def run_wizard(
 def plan_interactively(
     session: RecoverySession, prompter: Prompter, choice: RecoveryChoice
 ) -> tuple[RecoverySession, Plan] | None:
-    """Guide the user through choosing a recovery method and confirming its plan.
+    """Guide the user through choosing a recovery method and confirming the plan.
 
-    Returns the session, including any decryption key that the user supplied, and the plan. Returns None if no recovery
-    is needed. Raises Cancelled if the user quits, or NothingPossible if the recovery is not possible.
+    Returns a (session, plan) tuple, or None if no recovery is needed. The session includes any decryption key that the
+    user supplied. Raises Cancelled if the user quits, or NothingPossible if recovery is not possible.
     """
     _print_title(prompter.screen, 1, "Assessment")
     draw(prompter.screen, "Checking the members, the nodes and the store. This check makes no changes.")

@@ -104,10 +104,10 @@ def fetch(invocation: Invocation, options: SnapshotFetchCommand) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _FetchedDatabase:
-    """A database that was downloaded as a plain file.
+    """A database downloaded as a plain file.
 
-    `built` is set if the database was built by replaying the change log onto a snapshot. `revision_bump` is the amount
-    by which the etcd revision was increased, or 0 if it was not increased.
+    `built` is set if the change log was replayed onto the snapshot. `revision_bump` is the amount added to the etcd
+    revision, or 0.
     """
 
     path: Path
@@ -199,11 +199,10 @@ def _fetch_database(
     files: FileSink,
     known: Sequence[Snapshot],
 ) -> _FetchedDatabase:
-    """Download the database at a restore point, and write it to a file or to standard output.
+    """Download the database for a restore point, and write it to a file or to standard output.
 
-    If changes must be replayed and the destination is standard output, the database is first built in a temporary file.
-    If the built database contains the revision of a snapshot in `known`, it is checked against the hash of that
-    snapshot.
+    When writing to standard output, any changes are first replayed in a temporary file. If the resulting database
+    covers the revision of a snapshot in `known`, it is verified against that snapshot's hash.
     """
     to = Path(options.to or "-")
     overwrite = options.overwrite
@@ -366,7 +365,7 @@ def reject_special_file(to: Path) -> None:
 
 
 class _StandardOutput:
-    """A `FileSink` and `PartialFile` that writes to standard output and withholds the last bytes until `commit`."""
+    """A `FileSink` and `PartialFile` for standard output. The final bytes are buffered until `commit`."""
 
     _TAIL_BYTES = 512
 

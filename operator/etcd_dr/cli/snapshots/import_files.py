@@ -143,7 +143,7 @@ def _stat_files(files: Iterable[Path]) -> Iterator[ListedBackupFile]:
 def _requests_by_file(request: ImportRequest, files: Iterable[ListedBackupFile]) -> dict[str, ImportRequest]:
     """Return an import request for each file, keyed by file name.
 
-    The time zone of the timestamps in the file names is inferred by comparing all of the files.
+    The files are compared to infer the time zone used in their names.
     """
     return {file.name: replace(request, utc_offset=file.utc_offset) for file in with_utc_offsets(files)}
 

@@ -210,9 +210,9 @@ def find_needed_keys(access: ClusterAccess, snapshots: Sequence[Snapshot]) -> tu
 
 
 def _find_nearby_clusters(invocation: Invocation, access: ClusterAccess) -> Iterator[_NearbyCluster]:
-    """Yield the clusters that have snapshots under store prefixes close to the specified prefix.
+    """Yield other clusters with snapshots under the store prefix or its parent.
 
-    These clusters are shown as suggestions, in case the user specified the wrong location.
+    They are shown as suggestions in case the user specified the wrong location.
     """
     # Imported here, so that listing a directory that has snapshots does not load the configuration models.
     from etcd_dr.config.layers import STORE_VARIABLE

@@ -64,16 +64,16 @@ _EVENTS_SHOWN_IN_RESULT = (
 
 @dataclass(frozen=True, slots=True)
 class _SaveDestination:
-    """The store that receives the snapshot, and the file to export it to if the user specified one."""
+    """A snapshot's destination store and optional export file."""
 
     access: ClusterAccess
     file: Path | None = None
     overwrite: bool = False
 
     def finish(self, snapshot: Snapshot) -> tuple[str, str]:
-        """Export the snapshot to a file if the user specified one, and return the snapshot's location.
+        """Export the snapshot to a file if requested.
 
-        The location is returned in two forms: one for JSON output and one for display.
+        Returns the snapshot's location, formatted both for JSON output and for display.
         """
         if self.file is None:
             folder = self.access.layout.folder(snapshot.id)

@@ -1,7 +1,7 @@
-"""Selection of a snapshot or a point in time from command-line arguments.
+"""Selects a snapshot or a point in time from command-line arguments.
 
-If the user specifies a time or revision that the change log covers, exactly that point is selected. However, the `pin`,
-`sign` and `delete` commands always select a stored snapshot.
+A time or revision covered by the change log resolves to that exact point, except in the `pin`, `sign` and `delete`
+commands, which always select a stored snapshot.
 
 `--trust-unsigned` applies only to the current invocation. It accepts only snapshot IDs, because an alias such as
 `latest` could refer to a snapshot that the user has not reviewed.

@@ -109,10 +109,9 @@ def _confirmation_text(intact: int, removed: int) -> str:
 def _select_snapshots(
     invocation: Invocation, access: ClusterAccess, ids: Sequence[str], *, by: str
 ) -> tuple[Sequence[Snapshot], Sequence[Snapshot], Sequence[RemovedSnapshot]]:
-    """Select the snapshots that the `snapshot sign` command processes.
+    """Select the snapshots to sign.
 
-    Returns the unsigned snapshots, the snapshots that are already signed, and the records that must be written to mark
-    snapshots as removed.
+    Returns the unsigned snapshots, the already signed snapshots, and any removal records to write.
     """
     archive = access.archive
     catalog = read_catalog(archive)

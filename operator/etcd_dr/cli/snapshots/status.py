@@ -1,7 +1,7 @@
-"""The `etcd-dr snapshot status` command, which inspects a database file or the database at a point in time.
+"""The `etcd-dr snapshot status` command, which inspects a database file or a restore point.
 
-Scripts run this command on many plain files, so that case has a fast path that does not load pydantic, the
-configuration or a store. `cli/snapshots/inspection.py` handles all other cases.
+Scripts often check plain files in bulk, so these take a fast path that does not load pydantic, the configuration or a
+store. `cli/snapshots/inspection.py` handles all other inputs.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def _examine_plain(path: Path) -> InspectedFile | None:
 
 
 def detect_plain_database(path: Path) -> FileKind | None:
-    """Return the file's kind if it is a database without compression, encryption or padding. Otherwise, return None."""
+    """Return the file type for a plain database (not compressed, encrypted or padded), or None otherwise."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # Opening a FIFO must not block.
     except (OSError, ValueError):

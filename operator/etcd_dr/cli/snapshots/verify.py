@@ -1,7 +1,6 @@
 """The `etcd-dr snapshot verify` command, which verifies stored snapshots, a file or a restore point.
 
-Only the results for stored snapshots are saved in the store. The result for a local file or a point-in-time restore is
-not saved, because it does not apply to any stored snapshot.
+The store tracks results per snapshot, so results for local files and restore points are not saved.
 """
 
 from __future__ import annotations

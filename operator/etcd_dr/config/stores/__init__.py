@@ -45,7 +45,7 @@ _VARIABLE = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})")
 
 
 class StoreSection(Section):
-    """A store for snapshots. Specify exactly one of `s3` and `directory`."""
+    """A snapshot store. Specify exactly one of `s3` or `directory`."""
 
     name: str = Field(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")
     """Name by which clusters refer to the store."""
@@ -88,10 +88,10 @@ class StoreSection(Section):
         )
 
     def url_with_settings(self, url: str) -> str:
-        """Add the store's settings to a URL in that store, so that the result can be passed to `--store`.
+        """Add the store's settings to a URL, so that it can be passed to `--store`.
 
-        If the user specified the store as a URL, all parameters of the original URL are added. If the store is defined
-        in the configuration file, only the settings that are needed to connect to it are added.
+        If the store was specified as a URL, all of its parameters are copied. If it is defined in the configuration
+        file, only the connection settings are added.
         """
         return self.settings.url_with_settings(url, include_all=self.name == COMMAND_LINE_STORE_NAME)
 
@@ -99,11 +99,11 @@ class StoreSection(Section):
         return self.model_copy(update={self.kind: self.settings.with_max_timeout(limit)})
 
     def split_cluster_folder(self) -> tuple[StoreSection, str] | None:
-        """Split a location that points to a cluster's folder into the parent store and the cluster name.
+        """Split a cluster folder's location into the parent store and the cluster name.
 
-        Such a location has the form that etcd-dr prints, such as `s3://bucket/prefix/v1/prod/`, optionally followed by
-        `snapshots/...`. Returns None for any other location. Because this method checks only the path, the caller must
-        confirm the result by inspecting the contents of the store.
+        Accepts locations such as `s3://bucket/prefix/v1/prod/`, optionally followed by `snapshots/...`. Returns None
+        for any other location. Only the path is checked, so the caller must verify the result against the store's
+        contents.
         """
         path = self.prefix if self.directory is None else str(self.directory.path)
         parts = path.split("/")
@@ -254,11 +254,10 @@ def _resolve_name(location: str, directory: StoreSection, named: StoreSection) -
 
 
 def _find_parent_store(section: StoreSection, *, is_url: bool = False) -> tuple[StoreSection, str] | None:
-    """Return the parent store and the cluster name if the path points into a cluster's folder, or None.
+    """Return the parent store and cluster name if the path is in a cluster's folder, otherwise None.
 
-    If the folder does not exist, it is recognized only if the user specified it as a URL, which is the form that
-    etcd-dr prints. A plain path is not recognized in that case, because the folder could be missing due to a failed
-    mount.
+    A nonexistent folder matches only if given as a URL, the format that etcd-dr prints. A plain path must exist,
+    because a missing folder may indicate a failed mount.
     """
     outer = section.split_cluster_folder()
     if outer is None:

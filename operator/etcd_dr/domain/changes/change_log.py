@@ -5,25 +5,24 @@ The change log consists of recordings, and each recording consists of segments. 
 payload that is compressed and encrypted like a snapshot. To decode the payload, run `tail -n +2 SEGMENT | age -d | zstd
 -d`.
 
-A recording is named after the snapshot that it starts from, so two replicas that start at the same time can safely
-write to the same recording.
+A recording is named after its base snapshot, so two replicas that start at the same time can safely write to the same
+recording.
 
-A segment's name contains its revision range and time range. The periods that the log covers can therefore be computed
-from the names alone, of which there are about 1,100 per week. Revisions are consecutive, so a missing segment is always
-detected. An empty segment, in which `last` equals `first - 1`, records that the cluster was idle.
+Segment names contain revision and time ranges, so the log's coverage can be computed from a listing alone (about 1,100
+segments per week). Revisions are consecutive, so a missing segment is always detected. An empty segment (`last == first
+- 1`) records that the cluster was idle.
 
 A span is a sequence of consecutive revisions within one recording. The following rules apply to spans:
 
-- Segments overlap if two replicas recorded the same changes or if segments were merged. In that case, the span uses the
-  segment that extends furthest.
-- If a recording starts at a time that an earlier recording already covers, the earlier recording was made with a clock
-  that was ahead. Its overlapping timestamps are ignored, but its revisions remain usable.
+- Segments overlap if two replicas recorded the same changes or if segments were merged. The span then uses the segment
+  that ends last.
+- If two recordings overlap in time, the earlier recorder's clock is assumed to have been fast. Its overlapping
+  timestamps are ignored, but its revisions remain usable.
 - If a snapshot does not match the log (`Manifest.changes`), the changes since the previous snapshot are never used.
 
-A restore point requires a base snapshot from the same cluster history, and every revision between that snapshot and the
-restore point. The newest suitable snapshot is used, so that as few changes as possible are replayed. A snapshot can
-contain writes that were made after its start time. It is therefore suitable only if all of its data was written by the
-requested time.
+A restore point requires a base snapshot from the same cluster history, and every revision in between. The newest
+eligible snapshot is used, to minimize replay. A snapshot can include writes made after it started, so it is eligible
+only if its last write is no later than the requested time.
 """
 
 from __future__ import annotations
@@ -158,7 +157,7 @@ class SegmentRecord(StoredRecord):
 
     @property
     def name(self) -> SegmentName:
-        """The object name that matches this header. Raises ValueError if the revision or time range is invalid."""
+        """The object name derived from this header. Raises ValueError if the revision or time range is invalid."""
         name = SegmentName(
             self.first_revision,
             self.last_revision,
@@ -172,9 +171,8 @@ class SegmentRecord(StoredRecord):
 class LogSpan:
     """A range of consecutive revisions in the change log, with the smallest set of segments that covers it.
 
-    If part of the log is invalid because it did not match a snapshot, `after` (exclusive) and `up_to` (inclusive)
-    delimit the revisions that are still usable. `idle_periods` maps a revision to the period of inactivity that
-    followed it.
+    If a mismatch with a snapshot invalidates part of the log, only the revisions from `after` (exclusive) to `up_to`
+    (inclusive) are usable. `idle_periods` maps a revision to the idle period that followed it.
     """
 
     recording_id: SnapshotId
@@ -202,7 +200,7 @@ class LogSpan:
 
     @cached_property
     def until(self) -> datetime:
-        """The end of the period for which this span contains every write to the cluster."""
+        """The span's end time. All writes up to this time were recorded."""
         if self.last == self.segments[-1].name.last:
             return min(self.segments[-1].name.until, self.clock_corrected_at)
         return min(self.segments[bisect_left(self._last_revisions, self.last + 1)].name.since, self.clock_corrected_at)
@@ -212,9 +210,9 @@ class LogSpan:
         return [segment.name.last for segment in self.segments]
 
     def received_by(self, revision: int) -> datetime:
-        """Return an upper bound on the time at which a revision was received, based on the segment names.
+        """Return the latest time that `revision` could have been received, based on the segment names.
 
-        The revision must be in the span or immediately precede it.
+        The revision must be in this span or immediately precede it.
         """
         if revision < self.segments[0].name.first:
             since = self.segments[0].name.since
@@ -222,18 +220,17 @@ class LogSpan:
         return self.segments[bisect_left(self._last_revisions, revision)].name.until
 
     def written_by(self, snapshot: Snapshot) -> datetime:
-        """Return an upper bound on the time of the last write that a snapshot contains.
+        """Return an upper bound on the time of a snapshot's last write.
 
-        The bound is the end time of the segment that contains the snapshot's revision, or the time at which the
-        snapshot finished, whichever is earlier. The finish time can be more precise, because a merged segment can cover
-        several minutes.
+        This is the snapshot's completion time or the end time of the log segment containing its revision, whichever is
+        earlier. The completion time can be more precise, because a merged segment can span several minutes.
         """
         return max(min(self.received_by(revision_of(snapshot)), snapshot.summary.finished_at), self.since)
 
     def uncertain_period_at(self, timestamp: datetime) -> tuple[datetime, datetime] | None:
-        """If `timestamp` is in a period whose changes have unreliable timestamps, return that period, or else None.
+        """Return the period of unreliable timestamps that contains `timestamp`, or None.
 
-        Timestamps are unreliable if recording was interrupted or the clock was wrong. The log still contains every
+        Timestamps are unreliable if recording was interrupted or the clock was skewed. The log still contains every
         revision from such a period.
         """
         if self.clock_corrected_at is not _NEVER:
@@ -256,7 +253,7 @@ class LogSpan:
         return segment.name.until <= self.clock_corrected_at
 
     def bases(self, snapshots: Sequence[Snapshot]) -> list[Snapshot]:
-        """Return the snapshots that this span's changes can be replayed onto, sorted by revision."""
+        """Return the valid base snapshots for this span, sorted by revision."""
         origin = next((snapshot for snapshot in snapshots if snapshot.id == self.recording_id), None)
         bases = [snapshot for snapshot in snapshots if self._is_base(snapshot, origin)]
         return sorted(bases, key=lambda snapshot: (revision_of(snapshot), snapshot.order))
@@ -418,10 +415,10 @@ class ChangeLog:
 
 
 def usable_bases(catalog: Catalog) -> tuple[Snapshot, ...]:
-    """Return the snapshots that changes can be replayed onto, oldest first.
+    """Return the usable base snapshots for a replay, oldest first.
 
-    Do not pass the result to the methods of `ChangeLog`. Those methods also need the damaged snapshots, because a
-    damaged snapshot can still mark part of the log as invalid.
+    Do not pass the result to `ChangeLog` methods. It excludes damaged snapshots, which those methods need in order to
+    identify invalid parts of the log.
     """
     return tuple(snapshot for snapshot in catalog.snapshots if is_usable_base(snapshot))
 
@@ -481,9 +478,9 @@ def _idle_periods(segments: Iterable[Segment]) -> dict[int, tuple[datetime, date
 
 
 def _split_into_runs(segments: Iterable[Segment]) -> list[tuple[Segment, ...]]:
-    """Group the sorted segments of one recording into sequences that have no missing revisions.
+    """Group a recording's sorted segments into runs of contiguous revisions.
 
-    If segments overlap, each sequence uses as few of them as possible.
+    If segments overlap, each run uses the fewest segments possible.
     """
     runs: list[list[Segment]] = []
     reached = (0, datetime.min.replace(tzinfo=UTC))  # The run's last revision and end time.
@@ -509,13 +506,12 @@ def _end_position(segment: Segment) -> tuple[int, datetime]:
 
 @dataclass(frozen=True)
 class RestorePoint:
-    """The state of a cluster at a time or revision, defined by a base snapshot and the segments to replay.
+    """A cluster's state at a time or revision, defined by a base snapshot and change log segments.
 
     If `revision` is None, changes are replayed up to the time `at`.
 
-    The timestamps of changes can be unreliable if another process took over the recording or the clock was adjusted. If
-    `at` falls within such a period, `uncertain_period` contains the period, and the changes made during it are not
-    replayed.
+    Timestamps can be unreliable around a recorder failover or a clock adjustment. If `at` falls within such a period,
+    `uncertain_period` is set, and changes from that period are not replayed.
     """
 
     snapshot: Snapshot

@@ -79,9 +79,8 @@ def merge_blocks(blocks: Sequence[FingerprintBlock]) -> FingerprintBlock:
 class LogComparison:
     """The result of comparing the change log with a snapshot.
 
-    `differences` describes the first few mismatches. `is_complete` is true if the comparison also checked for records
-    that are in the log but not in the snapshot. That check is impossible if etcd was compacted at a revision after the
-    end of the log.
+    `differences` describes the first few mismatches. `is_complete` is true if the log was also checked for records that
+    the snapshot lacks. That check is impossible if etcd was compacted past the log's last revision.
     """
 
     records: int
@@ -150,7 +149,7 @@ def _find_missing(
     up_to: int,
     compact_revision: int,
 ) -> Ints:
-    """Return the revisions of logged records that are missing from the snapshot but were not compacted."""
+    """Return the uncompacted revisions that are in the change log but missing from the snapshot."""
     mismatches: list[Ints] = []
     # The revisions, key hashes and missing flags of the records up to the compact revision.
     compacted: list[tuple[Ints, Ints, Flags]] = []
@@ -169,7 +168,7 @@ def _find_missing(
 
 
 def _not_superseded(records: Sequence[tuple[Ints, Ints, Flags]]) -> list[Ints]:
-    """Return the revisions of records that are missing from the snapshot although they were not overwritten.
+    """Return the revision of each key's latest record if that record is missing from the snapshot.
 
     The records are partitioned by key and processed one partition at a time to limit memory use.
     """

@@ -73,10 +73,9 @@ def revision_key(main: int, marked_sub: int = 0) -> bytes:
 class ChangeBatch:
     """The changes in a segment payload, stored as parallel arrays with one row per change.
 
-    The record of change `i` is `payload[start[i]:end[i]]`, and its database key is `revision_key(main[i],
-    marked_sub[i])`. Each entry in `times` specifies a row and the time at which the changes starting at that row were
-    received. `leases` maps lease IDs to granted TTLs in seconds. `next_revision` is the revision that follows the last
-    revision in the payload.
+    For change `i`, the record is `payload[start[i]:end[i]]` and the database key is `revision_key(main[i],
+    marked_sub[i])`. `times` holds the first row and receive time of each group of changes. `leases` maps lease IDs to
+    granted TTLs in seconds. `next_revision` is the payload's last revision plus one.
     """
 
     payload: bytes
@@ -112,7 +111,7 @@ class ChangeBatch:
 
     @property
     def pieces(self) -> Iterator[bytes]:
-        """An iterator over each change's revision key followed by its record, as laid out in a database page."""
+        """An iterator of alternating revision keys and records, matching the layout of a database page."""
         revision_keys = map(revision_key, self.main.tolist(), self.marked_sub.tolist())
         return (piece for pair in zip(revision_keys, self.records, strict=True) for piece in pair)
 
@@ -214,7 +213,7 @@ class _PayloadScanner:
         return begin[:-1], end
 
     def _read_metadata(self, at: int, index: int) -> int:
-        """Read a metadata field that precedes event number `index`, and return its end offset."""
+        """Read a metadata field before the event at `index` and return the next offset."""
         payload = self._payload
         tag, at = decode_varint(payload, at)
         number = tag >> 3

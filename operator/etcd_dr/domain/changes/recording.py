@@ -1,8 +1,8 @@
 """The status of change recording and the resulting point-in-time recovery windows.
 
-Only the process that records changes always knows the current end of the change log. Other processes use the state that
-they last read from the store. While a cluster is idle, the recorder writes a segment only once a minute, so a log that
-is up to one minute old is not considered delayed.
+Only the recorder always has an up-to-date view of the change log. Other processes use the state that they last read
+from the store. While a cluster is idle, the recorder writes a segment only once a minute, so a lag of up to one minute
+is normal.
 
 All recovery windows are computed by `ChangeLog.recovery_windows`, so that command output, the status page, metrics and
 health checks report the same values.
@@ -68,10 +68,10 @@ class RecordingGap:
 
 @dataclass(frozen=True, slots=True)
 class RecordedEnd:
-    """The last revision in the change log, with data to check that the cluster has not diverged from the log.
+    """The last revision in the change log, with metadata for detecting divergence from the cluster.
 
-    If the cluster has not diverged, its Raft term and index are at least `raft_term` and `raft_index`. `last_change` is
-    a fingerprint of the last revision (see `SegmentRecord`).
+    The cluster has diverged if its Raft term or index is below `raft_term` or `raft_index`. `last_change` is a
+    fingerprint of the last revision (see `SegmentRecord`).
     """
 
     revision: int
@@ -84,12 +84,10 @@ class RecordedEnd:
 def fingerprint_revision(events: Sequence[bytes]) -> str | None:
     """Return a fingerprint of the events in one revision, or None if all of the events are deletions.
 
-    The fingerprint is used to detect that a revision number now refers to different changes, for example after a
-    restore. Deletions are excluded, because etcd removes them during compaction even if they are at the compact
-    revision itself.
+    The fingerprint detects reuse of a revision number, for example after a restore. Deletions are excluded because etcd
+    compaction removes them, even at the compaction revision.
 
-    Because the fingerprint is stored unencrypted, it does not depend on the values of the etcd keys, and it uses only
-    one byte of each key's digest.
+    The fingerprint is stored unencrypted, so it excludes values and uses only one byte of each key's digest.
     """
     digest = hashlib.sha256()
     has_put = False
@@ -107,7 +105,7 @@ def fingerprint_revision(events: Sequence[bytes]) -> str | None:
 def current_recovery_windows(
     log: ChangeLog, snapshots: Sequence[Snapshot], *, recording: RecordingState | None = None
 ) -> tuple[RecoveryWindow, ...]:
-    """Return the recovery windows, including the recorder's latest progress. `snapshots` are ordered oldest first."""
+    """Return the recovery windows, including newly recorded changes. `snapshots` must be sorted oldest first."""
     return (log if recording is None else _with_progress(log, snapshots, recording)).recovery_windows(snapshots)
 
 
@@ -140,8 +138,8 @@ def _with_progress(log: ChangeLog, snapshots: Sequence[Snapshot], recording: Rec
 class ComparedSnapshot:
     """The result of comparing one snapshot with the change log.
 
-    The result remains valid after the snapshot and the log are deleted. `recorded_after` is the revision from which the
-    log matched the snapshot, or None if no match was recorded.
+    The result remains valid after the snapshot and the log are deleted. `recorded_after` is the start of the revision
+    range that matched, or None if no match was recorded.
     """
 
     taken_at: datetime
@@ -150,9 +148,9 @@ class ComparedSnapshot:
 
 
 def confirmed_periods(snapshots: Iterable[ComparedSnapshot]) -> tuple[tuple[datetime, datetime], ...]:
-    """Return the periods for which the change log is known to have been complete, oldest first.
+    """Return the periods in which the change log was verified as complete, oldest first.
 
-    The periods are derived from the results of comparing the log with snapshots.
+    The log is verified by comparing it with snapshots.
     """
     in_order = sorted(snapshots, key=lambda snapshot: snapshot.taken_at)
     periods = list[tuple[datetime, datetime]]()
@@ -185,7 +183,7 @@ class RecordingSettings:
     def late_after(self) -> timedelta:
         """The maximum acceptable delay in uploading changes.
 
-        If changes are uploaded later than this, the affected period is treated as not recorded.
+        A longer delay counts as a gap in the change log.
         """
         return max(2 * self.interval, _MIN_LATE_DELAY)
 
@@ -250,7 +248,7 @@ class ChangeLogStatus:
     def is_ahead(self) -> bool:
         """Whether the last timestamp in the change log is in the future.
 
-        In that case, a clock is wrong and the age of the log cannot be determined.
+        This indicates clock skew, so the age of the log cannot be determined.
         """
         return self.covered_until is not None and is_in_future(self.covered_until, now=self.observed_at)
 
@@ -279,10 +277,10 @@ class ChangeLogStatus:
 
     @property
     def idle_allowance(self) -> timedelta:
-        """The extra time to allow before the change log is considered out of date.
+        """The grace period before the change log is considered stale.
 
-        While the cluster is idle, segments are written less often. Until the next segment is due, a process that only
-        reads the store cannot distinguish an idle cluster from a stopped recorder.
+        Segments are written less often while the cluster is idle. Until the next segment is due, readers of the store
+        cannot distinguish an idle cluster from a stopped recorder.
         """
         return IDLE_SEGMENT_INTERVAL if self.recording is None and self.is_active else timedelta(0)
 
@@ -300,9 +298,8 @@ def change_log_status(
 ) -> ChangeLogStatus | None:
     """Return the status of the change log, or None if changes were never recorded.
 
-    `observed_at` is the time at which the log was read from the store. If this process records changes, `recording` is
-    its current state, which may be newer than `log`. If another replica records changes, `leader_recording` is the
-    state that the other replica has published.
+    `observed_at` is when `log` was read from the store. `recording` is the state of the local recorder, if any, and may
+    be newer than `log`. `leader_recording` is the published state of another replica's recorder, if any.
     """
     if catalog is None or observed_at is None:
         return None
@@ -334,7 +331,7 @@ def compared_snapshot(snapshot: Snapshot) -> ComparedSnapshot:
 
 
 def _pruned_period(snapshots: Sequence[Snapshot], *, kept_since: datetime) -> tuple[datetime, datetime] | None:
-    """Return the period whose changes may have been recorded but have since expired, or None."""
+    """Return the time range that may have been pruned from the change log, or None."""
     first = next((index for index, snapshot in enumerate(snapshots) if snapshot.summary.changes is not None), None)
     if first is None:
         return None

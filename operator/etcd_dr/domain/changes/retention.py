@@ -1,18 +1,17 @@
-"""Retention of the change log and of the base snapshots that its changes are replayed onto.
+"""Retention rules for the change log and its base snapshots.
 
 The retention period (`keep`) is measured backward from the newest verified snapshot, not from the current time. This
 prevents data from expiring if backups stop or the local clock is wrong.
 
-To preserve every restore point in that period, the following snapshots are kept for each span of the log:
+To preserve every restore point in that period, these snapshots are kept for each continuous span of the log:
 
-- The base snapshot of the oldest retained changes. This is the newest snapshot taken before the retention period or, if
-  there is no such snapshot, the oldest snapshot in the span.
+- The first base snapshot: the newest snapshot taken before the retention period, or else the oldest snapshot in the
+  span.
 - The newest snapshot of each day, as with `keep_daily`, so that a restore replays at most about a day of changes.
 
-The following segments are removed, oldest first:
+These log segments are removed, oldest first:
 
-- Segments that precede the first base snapshot described above. They are removed even if an older snapshot is pinned or
-  kept for the long term.
+- Segments that precede the first base snapshot, even if an older snapshot is pinned or kept long term.
 - Segments that have no base snapshot. They are removed only after one day, because another replica may still be
   uploading the snapshot.
 - Segments whose changes are all contained in another segment (`redundant_segments`). This happens if segments were
@@ -56,7 +55,7 @@ class SegmentRemoval:
 def bases_to_keep(
     retained: RetainedLog, snapshots: Sequence[Snapshot], *, time_zone: tzinfo = UTC
 ) -> Mapping[str, str]:
-    """Return the IDs of the snapshots that the change log depends on, each with the reason for keeping it.
+    """Return the snapshots required by the change log, as a mapping from ID to retention reason.
 
     `snapshots` must contain all snapshots, oldest first.
     """
@@ -149,7 +148,7 @@ def windows_lost_without(
 
 
 def redundant_segments(segments: Iterable[Segment]) -> Iterator[tuple[Segment, Segment]]:
-    """Yield each redundant segment, paired with a segment that contains its entire revision and time range."""
+    """Yield each redundant segment with another segment that covers its revision and time ranges."""
     listed = sorted(segments)
     for span in ChangeLog.of(listed).spans:
         used = set(span.segments)
@@ -170,8 +169,8 @@ def _contains(outer: SegmentName, inner: SegmentName) -> bool:
 def _mismatched_snapshots(retained: RetainedLog, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot]:
     """Yield the snapshots whose data did not match the change log.
 
-    These snapshots must be kept, because their manifests record which part of the log is invalid. If they were deleted,
-    that part would appear to be valid again.
+    These snapshots must be kept, because their manifests mark part of the log as invalid. Deleting them would make that
+    part appear valid again.
     """
     last_revisions = {str(span.recording_id): span.last for span in retained.log.spans}
     for snapshot in snapshots:
@@ -185,7 +184,7 @@ def _mismatched_snapshots(retained: RetainedLog, snapshots: Sequence[Snapshot]) 
 
 
 def _first_base(span: LogSpan, bases: Sequence[Snapshot], since: datetime) -> Snapshot | None:
-    """Return the snapshot that is needed to replay a span's changes from the time `since` onward, or None.
+    """Return the base snapshot for replaying `span` starting at `since`, or None if there is none.
 
     `bases` contains the candidate snapshots and must be sorted by revision.
     """

@@ -48,8 +48,8 @@ def select_restore_point(
 ) -> RestorePointSelection:
     """Return the restore point that matches the selector.
 
-    The `select` function documents `uses_content` and the exceptions that can be raised. In addition, this function
-    raises UsageError if a change log exists and the requested time is later than `now`.
+    This function extends `select` with point-in-time restore points and raises the same errors. It also raises
+    UsageError if a change log exists and the requested time is in the future.
     """
     if not log.spans or not isinstance(selector, AtTime | AtRevision):
         return _snapshot_only(select(catalog, selector, uses_content=uses_content))

@@ -1,1 +1,1 @@
-"""Rules for identifying, dating and evaluating external backups, which are written by other tools."""
+"""Rules for determining the format, age and health of backups written by other tools."""

@@ -1,8 +1,8 @@
 """Decides which files in an external backup location are backups.
 
-A file that contains an etcd database is always a backup. Any other file is classified by its name as either a failed
-backup or an unrelated file. `_REQUIRED_MATCH` defines how closely the name must resemble a backup name for each type of
-content. If the content is typical of a failed backup job, such as an empty file, a weaker resemblance is enough.
+A file that contains an etcd database is always a backup. Any other file is a failed backup if it is named like a
+backup, and is unrelated otherwise. `_REQUIRED_MATCH` sets the name-matching threshold for each content type. The
+threshold is lower for the typical output of a failed backup job, such as an empty file.
 """
 
 from __future__ import annotations
@@ -121,9 +121,9 @@ def skip_reason(name: str, content: BackupContent) -> str:
 
 
 class BackupClassifier:
-    """Decides which files in a backup location are backups.
+    """Identifies the backup files in a backup location.
 
-    The classifier compares each file name with the names of the files that are known to contain an etcd database.
+    Files are classified by comparing their names with the names of known etcd backups.
     """
 
     def __init__(self, database_names: Iterable[str]) -> None:

@@ -49,8 +49,8 @@ _HTTP_PART = re.compile(
 class FileFormat(StrEnum):
     """The outermost format of a file.
 
-    SNAPSHOT and DATABASE are etcd databases with and without a trailing checksum. The values for layers, such as
-    `gzip`, match the stage names in manifests.
+    SNAPSHOT is an etcd database with a trailing checksum, and DATABASE has no checksum. Encodings such as `gzip` have
+    the same names as in manifests.
     """
 
     SNAPSHOT = "snapshot"

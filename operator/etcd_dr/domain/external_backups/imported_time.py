@@ -1,23 +1,22 @@
-"""Determines when an imported snapshot was taken, which affects retention and the choice of `latest`.
+"""Determines when an imported snapshot was taken, which affects retention and the `latest` selector.
 
-The time is taken from the first of these sources that is available:
+The sources, in order of precedence, are:
 
-1. The time that the user specified.
+1. A user-specified time.
 2. An exact time in the file name.
 3. The timestamp of the newest Lease or Event in a Kubernetes database.
-4. An inexact time in the file or folder name, such as a time without a time zone.
-5. The file's modification time. Using this source produces a warning.
+4. An approximate time in the file or folder name, such as one without a time zone.
+5. The file's modification time (with a warning).
 
-An old backup that was copied today must not become the newest snapshot. Because etcd revisions only increase, a time
-from source 4 or 5 is checked against the times and revisions of the existing snapshots. If a conflict could be caused
-by an unknown time zone or a missing time of day, the imported snapshot is dated just before the conflicting snapshot.
-If the conflict cannot be explained in this way, and the time comes from a date, a folder name or the modification time,
-the import fails and the user must specify the time.
+A recent copy of an old backup must not become the newest snapshot. Because etcd revisions only increase, sources 4 and
+5 are checked against the revision order of existing snapshots. If a missing time zone or time of day could explain a
+conflict, the import is dated just before the conflicting snapshot. Otherwise, a conflicting date, folder name or
+modification time is an error, and the user must specify the time.
 
-The modification time must also match any partial date in the file name, such as `2024-01`. A modification time that
-passes these checks is accepted, so that a script can import `backup.db` every night.
+The modification time must also match any partial date in the file name, such as `2024-01`. It is allowed as a source so
+that scripts can import `backup.db` every night.
 
-The result is never in the future. A time in the file name is ignored if it is more than about a day in the future.
+The result is never in the future. A time in the file name is ignored if it is more than about a day ahead.
 """
 
 from __future__ import annotations
@@ -61,10 +60,10 @@ def check_taken_at(taken_at: datetime | None, *, now: datetime) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ImportTimeEvidence:
-    """The information that is used to determine when an imported snapshot was taken.
+    """Evidence of when an imported snapshot was taken.
 
-    `option` is the time that the user specified. `database` is the timestamp of the newest Kubernetes Lease or Event in
-    the snapshot.
+    `option` is the user-specified time. `database` is the timestamp of the newest Kubernetes Lease or Event in the
+    snapshot.
     """
 
     option: datetime | None
@@ -145,10 +144,10 @@ def _clamp_to_now(taken_at: datetime, origin: str, *warnings: str, now: datetime
 
 
 def _find_conflict(catalog: Catalog, revision: int, at: datetime, *, later: bool = False) -> Snapshot | None:
-    """Return an existing snapshot that conflicts with the cluster being at `revision` at the time `at`.
+    """Return a snapshot that is inconsistent with the given revision and time, or None.
 
-    By default, this function looks for an earlier snapshot with a higher revision. If `later` is true, it looks for a
-    later snapshot with a lower revision. Returns None if there is no such snapshot.
+    By default, look for an earlier snapshot with a higher revision. If `later` is true, look for a later snapshot with
+    a lower revision.
     """
     for snapshot in catalog.snapshots:
         if later:

@@ -65,7 +65,7 @@ def file_token(name: str, size_bytes: int, modified_at: datetime) -> str:
 
 
 class BadFile(StoredRecord):
-    """A file that was read and cannot be used.
+    """A file that was found to be unusable.
 
     `code` is the error code, such as `snapshot.damaged` or `identity.missing`.
     """
@@ -136,7 +136,7 @@ class BadFile(StoredRecord):
 
 
 class ServerToken(StoredRecord):
-    """The server token that the newest backup requires, and whether that token is available."""
+    """The server token required by the newest backup, and whether it is available."""
 
     names: tuple[str, ...]
     """The names under which the certificates are stored in the backup. There is one name for each token that decrypts
@@ -193,10 +193,10 @@ class ExternalBackupCluster(StoredRecord):
 
 
 class ExternalBackupLedger(StoredRecord):
-    """Additional state for a store of external backups.
+    """The scan state of a store of external backups.
 
-    Each external backup is assigned a snapshot ID. To generate the ID's suffix, etcd-dr hashes the file's name, size
-    and date with SHA-256 and truncates the result.
+    Each external backup is assigned a snapshot ID. The ID's suffix is a truncated SHA-256 hash of the file's name, size
+    and date.
     """
 
     version: Literal[1] = 1
@@ -217,16 +217,15 @@ class ExternalBackupLedger(StoredRecord):
 
     @property
     def complete_since(self) -> datetime:
-        """The start of the period for which all external backups are known to still exist.
+        """The start of the period with a complete external backup history.
 
-        This time is never earlier than the first scan, because etcd-dr cannot detect files that were deleted before
-        that scan.
+        This is never earlier than the first scan, because earlier deletions cannot be detected.
         """
         return max(self.looking_since, self.removed_until or self.looking_since)
 
     @property
     def failed_backups(self) -> tuple[BadFile, ...]:
-        """The unusable files that were intended as backups, newest first."""
+        """The unusable backup files, newest first."""
         return tuple(
             sorted(
                 (file for file in self.bad if file.is_backup), key=lambda file: (file.taken_at, file.name), reverse=True

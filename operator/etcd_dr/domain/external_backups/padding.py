@@ -37,7 +37,7 @@ class PaddingWarning:
 
 
 def check_padding(stages: Sequence[StageFacts], path: str) -> PaddingWarning | None:
-    """Return a warning if the file at `path` has extra bytes before or after the snapshot data, or None.
+    """Return a warning if the file has extra bytes before or after the snapshot data, otherwise None.
 
     `stages` lists the file's encoding layers, such as padding and compression, from innermost to outermost.
     """
@@ -71,7 +71,7 @@ def check_padding(stages: Sequence[StageFacts], path: str) -> PaddingWarning | N
 
 
 def _shell_filters(layer: StageFacts) -> list[str]:
-    """Return the shell pipeline commands that decode one layer of a backup file, such as compression.
+    """Return the shell filters that decode one layer (such as gzip) of a backup file.
 
     Returns an empty list if the layer cannot be decoded with a simple command.
     """

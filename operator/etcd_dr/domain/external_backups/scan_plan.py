@@ -36,11 +36,10 @@ _NATIVE_FILE = re.compile(
 
 @dataclass(frozen=True, slots=True, order=True)
 class ListedBackupFile:
-    """A file in the listing of an external backup store.
+    """A file listed in an external backup store.
 
-    `name` is relative to the store's prefix. `modified_at` is truncated to seconds, because S3 reports times with a
-    different precision in listings than for single objects. If the file name contains a time without a time zone,
-    `utc_offset` is the inferred UTC offset of that time.
+    `name` is relative to the store's prefix. `modified_at` is truncated to seconds, because S3 listings and object
+    metadata differ in precision. `utc_offset` is the offset inferred for a file name whose timestamp has no time zone.
     """
 
     name: str
@@ -54,7 +53,7 @@ class ListedBackupFile:
 
     @property
     def taken_at(self) -> datetime:
-        """The estimated time of the backup, from the file name or else from the modification time."""
+        """The backup time, estimated from the file name, with the modification time as a fallback."""
         parsed = parse_backup_name(self.name).with_utc_offset(self.utc_offset)
         if parsed.taken_at is None or parsed.taken_at > self.modified_at:
             return self.modified_at
@@ -64,8 +63,8 @@ class ListedBackupFile:
     def is_settled(self, now: datetime) -> bool:
         """Return whether the file has been unmodified for at least a minute.
 
-        Also returns True if the modification time is a minute or more in the future. The age of such a file is unknown,
-        so an ongoing write can be detected only while the file is being read.
+        A file dated a minute or more in the future also counts as settled. Its age is unknown, so concurrent writes can
+        be detected only by reading it.
         """
         return abs(now - self.modified_at) >= _SETTLE_TIME
 
@@ -93,10 +92,9 @@ def with_utc_offsets(files: Iterable[ListedBackupFile]) -> list[ListedBackupFile
 
 
 class NameGroup(Enum):
-    """A category of files, based on how strongly their names suggest that they are backups.
+    """Classifies a file by how much its name resembles a backup name.
 
-    A scan reads a limited number of files from each category, so that a large number of unrelated files cannot prevent
-    it from reading the backups.
+    A scan has a separate read limit for each group, so that unrelated files cannot crowd out the backups.
     """
 
     BACKUP = auto()
@@ -112,7 +110,7 @@ class NameGroup(Enum):
 
 @dataclass(frozen=True, slots=True)
 class BackupScanPlan:
-    """The listed files that have not been read yet. All tuples are ordered newest first."""
+    """The backup files that have not been read yet, newest first."""
 
     to_read: tuple[ListedBackupFile, ...] = ()
     unsettled: tuple[ListedBackupFile, ...] = ()
@@ -158,14 +156,14 @@ def plan_backup_scan(
     now: datetime | None,
     include_native: bool = False,
 ) -> BackupScanPlan:
-    """Return a plan that lists the external backup files to read in this scan.
+    """Select the external backup files to read in this scan.
 
-    The plan covers the `newest` most recent files in each name group. Files that are known not to be backups do not
-    count toward that limit.
+    The most recent files in each `NameGroup` are selected, up to a limit of `newest`. Known non-backup files do not
+    count toward the limit.
 
-    `read_tokens` identifies the files that were already read, and `skipped_tokens` identifies those that turned out not
-    to be backups. `now` is None if the store never lists partially written files. Snapshots created by etcd-dr are
-    selected only if `include_native` is true and there are no other candidates.
+    `read_tokens` identifies previously read files, and `skipped_tokens` identifies known non-backup files. Pass
+    `now=None` if the store never lists partially written files. Snapshots created by etcd-dr are selected only if
+    `include_native` is true and there are no other candidates.
     """
     groups: dict[NameGroup, list[ListedBackupFile]] = {group: [] for group in NameGroup}
     native_files: list[ListedBackupFile] = []
@@ -207,9 +205,9 @@ def plan_backup_scan(
 def _apply_limit(
     files: Iterable[ListedBackupFile], *, read_tokens: Collection[str], skipped_tokens: Collection[str], newest: int
 ) -> tuple[list[ListedBackupFile], list[ListedBackupFile], int]:
-    """Split the unread files into those within the scan's file limit and those beyond it.
+    """Apply the scan limit to the unread files.
 
-    Returns both lists, followed by the number of extra files that may be read if selected files turn out not to be
+    Returns the selected files, the remaining files, and how many more may be read if some selected files are not
     backups.
     """
     selected: list[ListedBackupFile] = []
@@ -231,13 +229,12 @@ def _apply_limit(
 def classify_bad_files(
     bad: Iterable[BadFile], files: Iterable[ListedBackupFile], good_names: Iterable[str], *, newest: int
 ) -> tuple[BadFile, ...]:
-    """Classify each invalid file as a failed backup or an unrelated file, and return the records to keep.
+    """Classify each invalid file as a failed backup or an unrelated file, and return records, newest first.
 
-    The records are ordered newest first. A record is dropped if its file no longer exists or if an earlier etcd-dr
-    release wrote the record.
+    Records for deleted files and records written by older etcd-dr releases are dropped.
 
-    Failed backups and unrelated files have separate limits, so unrelated files never cause the record of a failed
-    backup to be dropped. The limit for unrelated files is high enough to cover every file that a scan may read.
+    The number of records is capped per category, so unrelated files never evict a failed backup. The cap for unrelated
+    files covers every file that a scan may read.
     """
     tokens = {file.token for file in files}
     present = sorted(

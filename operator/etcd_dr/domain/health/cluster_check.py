@@ -61,7 +61,7 @@ class ClusterCheck:
 
     @cached_property
     def member_history(self) -> Mapping[int, Sequence[tuple[datetime, EndpointObservation]]]:
-        """The timestamped earlier observations of each member, keyed by member ID and ordered oldest first."""
+        """Each member's past observations with timestamps, oldest first, keyed by member ID."""
         by_member: dict[int, list[tuple[datetime, EndpointObservation]]] = {}
         for earlier in self.history:
             for endpoint in earlier.endpoints:
@@ -71,9 +71,9 @@ class ClusterCheck:
         return by_member
 
     def has_members_of(self, snapshot: Manifest) -> bool:
-        """Return whether the snapshot was taken from a cluster with the current members.
+        """Return whether the snapshot belongs to this cluster, based on member IDs.
 
-        Talos does not report a cluster ID, so its snapshots must be matched to the cluster by member IDs.
+        Member IDs are used because Talos does not report a cluster ID.
         """
         index = max((status.raft_index for _, status in self.view.statuses), default=0)
         return snapshot.belongs_to([row.member.id for row in self.view.listed], raft_index=index, at=self.now)

@@ -1,4 +1,4 @@
-"""Observations of all control-plane nodes, which are the input of the node health rules."""
+"""The observed state of the control-plane nodes, used by the node health rules."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class ControlPlaneObservation:
 
 @dataclass(frozen=True, slots=True)
 class HostsObservation(ControlPlaneObservation):
-    """The results of inspecting nodes through a shell, listed in the order of the configured nodes.
+    """The results of inspecting each node through a shell, in configuration order.
 
     `members`, `quorum` and `health` come from the cluster health check and are empty if that check did not run.
     `alarms` is None if no member returned the alarm list.
@@ -86,10 +86,10 @@ class HostsObservation(ControlPlaneObservation):
 
 @dataclass(frozen=True, slots=True)
 class TalosObservation(ControlPlaneObservation):
-    """An observation of Talos nodes.
+    """The observed state of Talos nodes.
 
     - `roles` are the roles in the client certificate.
-    - `is_complete` is true if all known nodes were inspected, rather than a selection.
+    - `is_complete` is true if all known nodes were inspected.
     - `kubernetes` is read from an API server, which requires the os:admin role.
     - `unreachable_workers` are running machines whose Talos API refuses connections.
     - `membership`, `quorum` and `health` come from the cluster health check and are empty if it did not run.

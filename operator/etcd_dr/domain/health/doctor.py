@@ -1,7 +1,7 @@
-"""The report of `etcd-dr doctor`, and the legacy codes of its findings.
+"""The `etcd-dr doctor` report and legacy finding codes.
 
-Existing scripts and saved reports still use the legacy codes. `doctor --explain` therefore accepts them, and the JSON
-output lists each affected finding under both its current code and its legacy code.
+Existing scripts and saved reports still use the legacy codes, so `doctor --explain` accepts them. The JSON output lists
+each affected finding under both its current and legacy codes.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ class FailedProbe:
 
     @property
     def reason(self) -> str:
-        """The cause of the failure. It omits the name of the API call, so that probes can be grouped by cause."""
+        """The cause of the failure, without the API call name, so that similar failures can be grouped."""
         if self.failure.needed_role:
             return f"requires the role {self.failure.needed_role}"
         return "the request timed out" if self.failure.code == MemberTimeout.code else self.failure.message

@@ -1,7 +1,7 @@
-"""Messages and checks for the member and node faults that both `doctor` and recoveries detect.
+"""Checks and messages for member and node faults, shared by `doctor` and the recovery code.
 
-To add a fault, add an entry to `FAULTS` and a rule in `findings` that fills in its placeholders. Faults that are
-detected in etcd's log belong in `log_causes`.
+To add a fault, define its message template in `FAULTS` and add a rule in `findings`. Faults detected from etcd's log
+belong in `log_causes`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ WAL_ONLY_MESSAGE = "the database is missing, but etcd may be able to rebuild it 
 
 @dataclass(frozen=True, slots=True)
 class FaultEvidence:
-    """A sentence that describes a member's condition in a recovery assessment, and the cause if known."""
+    """A description of a member's fault and its cause, if known, for a recovery assessment."""
 
     evidence: str
     cause: Cause = Cause.NONE
@@ -33,9 +33,8 @@ class FaultEvidence:
 class Fault:
     """The finding codes and message templates for one fault.
 
-    `doctor` shows `summary` and `next_step`, or `talos_next_step` on Talos. A recovery shows `evidence`, and also
-    `manual_step` if it cannot fix the fault. `manual_step` can refer to platform attributes, as in
-    {platform.renew_all}.
+    `doctor` prints `summary` and `next_step` (`talos_next_step` on Talos). Recovery commands print `evidence`, plus
+    `manual_step` if there is no automatic fix. `manual_step` can use placeholders such as {platform.renew_all}.
     """
 
     codes: tuple[FindingCode, ...] = ()

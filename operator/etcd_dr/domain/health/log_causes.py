@@ -1,15 +1,16 @@
-"""Patterns that identify the cause of a failure in etcd's log, shared by `doctor` and recoveries.
+"""Patterns for diagnosing failures from etcd's log, shared by `doctor` and the recovery code.
 
-- A recovery ignores lines from before the last start or deliberate shutdown. The latest match takes precedence, and
-  data damage takes precedence over other causes.
-- A match stays relevant until later lines supersede it (`LogCause.relevant_lines`). Damage reports and the last
-  messages of a stopped process do not expire with time.
-- Callers check matches against live responses. A log match alone never marks a responding member as faulty.
-- WAL damage prevents startup but does not imply database damage. Full disks and access errors are not damage.
-- Damage patterns must match messages, never function names. Go prints all stack traces when it runs out of memory.
+- Recovery ignores lines logged before the last start or deliberate shutdown. Data corruption takes precedence over
+  other causes. Otherwise, the latest match wins.
+- A match applies until later lines supersede it (`LogCause.relevant_lines`). Corruption errors and a stopped process's
+  final messages never expire.
+- Callers confirm matches by querying the member. A log match alone never marks a responsive member as faulty.
+- A corrupt WAL prevents startup, but the database may be intact. Full disks and access errors do not count as
+  corruption.
+- Corruption patterns must not match function names, because Go dumps all stack traces when it runs out of memory.
 
-The comment above a pattern cites the source of its messages. etcd 3.4 logs plain text by default and words many
-messages differently. tests/real/test_log_causes.py checks the patterns against real members.
+Each pattern has a comment citing its source. etcd 3.4 logs plain text by default, often with different wording.
+tests/real/test_log_causes.py checks the patterns against real members.
 """
 
 from __future__ import annotations
@@ -83,9 +84,9 @@ class Cause(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RecoveryImpact:
-    """The effect that a problem found in etcd's log has on recovery planning.
+    """How a problem in etcd's log affects recovery planning.
 
-    With the default values, the problem is reported but does not affect the plan.
+    By default, the problem is reported but does not affect the plan.
     """
 
     cause: Cause = Cause.NONE
@@ -128,10 +129,9 @@ class LogCause(FindingCode):
     def relevant_lines(
         self, log: Sequence[str], *, read_at: datetime | None = None, is_running: bool = False
     ) -> Sequence[str]:
-        """Return the final part of the log that is recent enough to show whether this problem still exists.
+        """Return the log lines that are recent enough to show whether this problem persists.
 
-        `read_at` is the time at which the log was read, according to the node's clock. If `read_at` is None, timestamps
-        are ignored.
+        `read_at` is when the log was read, according to the node's clock. If it is None, timestamps are ignored.
         """
         if self.resolved_pattern:
             log = _after_last(re.compile(self.resolved_pattern, re.IGNORECASE), log)

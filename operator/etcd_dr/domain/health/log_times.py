@@ -72,11 +72,11 @@ def parse_log_time(line: str, *, read_at: datetime) -> datetime | None:
 
 
 def lines_since(log: Sequence[str], cutoff: datetime, *, read_at: datetime) -> Sequence[str]:
-    """Return the lines that follow the last log entry older than `cutoff`.
+    """Return the lines logged since `cutoff`.
 
-    A line without a timestamp, such as part of a stack trace, belongs to the preceding entry, or to the first entry if
-    it starts the log. Future timestamps count as recent, because the clock may have been set back. If no line has a
-    timestamp, all lines are returned, because missing a current problem is worse than reporting an old one.
+    Lines without a timestamp, such as stack traces, belong to the preceding entry (or to the first entry, at the start
+    of the log). Future timestamps count as recent, because the clock may have been set back. If no line has a
+    timestamp, all lines are returned, to avoid missing a current problem.
     """
     times = [parse_log_time(line, read_at=read_at) for line in log]
     older = [index for index, time in enumerate(times) if time is not None and time < cutoff]

@@ -1,23 +1,23 @@
 """Advice for repairing inconsistent etcd membership records.
 
-etcd keeps three membership records. Up to 3.7, they can disagree for years without symptoms:
+etcd stores membership in three places. Up to 3.7, they can disagree for years without symptoms:
 
 - The member list, which MemberList and Status report. etcd 3.4 and 3.5 read it from the v2 store.
 - The database's `members` bucket, which etcd 3.6 and later use as the member list.
-- The Raft configuration in the WAL and, since 3.5, in `meta/confState`. Only this record determines who votes.
+- The Raft configuration in the WAL and, since 3.5, in `meta/confState`. It alone determines which members vote.
 
-The known causes of inconsistencies are:
+Known causes:
 
 - On 3.4 and 3.5, `member update` drops the learner flag. The learner is then listed as a voter, but never votes and
-  cannot be promoted. The Raft configuration stays correct, as does the member's `etcd_server_is_learner` metric if it
-  joined by replaying the log.
+  cannot be promoted. The Raft configuration stays correct. If the member joined by replaying the log,
+  `etcd_server_is_learner` is also correct.
 - A learner promoted on 3.5.1 to 3.5.19 remains a learner in the bucket (etcd-io/etcd#19557).
 - `etcdctl snapshot restore` in 3.4 and `--force-new-cluster` before 3.5.22 leave the old members in the bucket
   (etcd-io/etcd#20967).
 
-Member IDs are never reused, so later membership changes do not fix these errors, and an old database is valid evidence.
-A restore with 3.5 or later rewrites the bucket but keeps the old `meta/confState`. A Raft configuration with members
-that the bucket lacks is therefore ignored.
+Member IDs are never reused, so these errors survive membership changes and can be diagnosed from an old database. A
+restore with 3.5 or later rewrites the bucket but keeps the old `meta/confState`, so the Raft configuration is ignored
+if it lists members that are not in the bucket.
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ _REJOIN_HINT = hint(
 
 @dataclass(frozen=True, slots=True)
 class MembershipAdvice:
-    """An explanation and a repair hint for one kind of incorrect membership record.
+    """An explanation and a repair hint for a type of membership inconsistency.
 
-    `is_informational` is true if the incorrect record is harmless until a future upgrade. Such records do not cause
-    warnings, because an etcd 3.4 cluster could otherwise get the same warning with every snapshot for years.
+    `is_informational` is true if the inconsistency only affects a future upgrade. No warning is issued in that case,
+    because an etcd 3.4 cluster could otherwise trigger it on every snapshot for years.
     """
 
     kind: ActualRole
@@ -66,7 +66,7 @@ def membership_advice(
     version: EtcdVersion | None,
     platform: Platform = _GENERIC_PLATFORM,
 ) -> tuple[MembershipAdvice, ...]:
-    """Return advice for repairing the incorrect membership records in the database of the member `owner`.
+    """Return advice for repairing incorrect membership records in a member's database.
 
     If `version` is None, etcd 3.5 is assumed.
     """

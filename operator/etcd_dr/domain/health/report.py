@@ -137,9 +137,9 @@ class MemberHealth:
 
     @property
     def was_queried(self) -> bool:
-        """Whether the member's state is known, because it was either queried or has never started.
+        """Whether the member was queried or is known to be unstarted.
 
-        If this is False, callers must not report the member as down.
+        If False, its state is unknown and it must not be reported as down.
         """
         return self.endpoint is not None or self.role is MemberRole.NOT_STARTED
 
@@ -147,8 +147,7 @@ class MemberHealth:
     def is_catching_up(self) -> bool:
         """Whether the member is a learner that has not yet replicated the authentication data.
 
-        Such a learner denies access. The credentials are known to be valid, because the member that returned the member
-        list accepted them.
+        This is inferred when a learner rejects credentials that another member has already accepted.
         """
         return self.role is MemberRole.LEARNER and not self.is_reachable and self.failure_code == AccessDenied.code
 
@@ -302,8 +301,8 @@ class HealthReport:
     def summary(self) -> str:
         """A one-line summary of the report.
 
-        If data was lost, the summary does not mention that quorum is healthy. That would be misleading, because even an
-        empty cluster has quorum.
+        After data loss, the summary omits a healthy quorum status, which would be misleading because even an empty
+        cluster has quorum.
         """
         problems = [
             finding

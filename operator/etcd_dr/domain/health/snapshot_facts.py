@@ -76,7 +76,7 @@ class SnapshotFacts:
 
     @property
     def witnesses(self) -> tuple[HashKvWitness, ...]:
-        """The HashKV results from live members that were compared with the newest snapshot."""
+        """The live members' HashKV results used to verify the newest snapshot."""
         newest = self.catalog.newest
         consistent = newest.newest_verifications.get(VerificationLevel.CONSISTENT) if newest else None
         return consistent.witnesses if consistent else ()
@@ -93,8 +93,8 @@ class SnapshotFacts:
     def highest_revision_snapshots(self) -> Mapping[str, SnapshotSummary]:
         """The snapshot with the highest revision for each etcd cluster ID, excluding imported snapshots.
 
-        If a user has confirmed or pinned a snapshot, all earlier snapshots are ignored, because any drop in the
-        revision up to that snapshot is assumed to come from an intentional restore.
+        Snapshots older than a user-confirmed or pinned snapshot are ignored, because earlier revision regressions are
+        assumed to be intentional restores.
         """
         by_cluster: dict[str, SnapshotSummary] = {}
         for snapshot in self.catalog.snapshots:

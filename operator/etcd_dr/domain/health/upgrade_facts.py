@@ -1,6 +1,6 @@
-"""The input of the upgrade rules.
+"""Input data for upgrade checks.
 
-Anything that could not be inspected is recorded too, so that an incomplete check is never reported as safe.
+Inspection failures are also recorded, so that an upgrade is never reported as safe based on incomplete data.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ DATABASE_MEMBERSHIP_SINCE: MinorVersion = (3, 6)
 
 @dataclass(frozen=True, slots=True)
 class MemberUpgradeFacts:
-    """The information collected about one member before an upgrade.
+    """Information collected about a member before an upgrade.
 
-    `member_id` is None if the information comes from a file whose member is unknown. `program` is the member's image or
-    binary. For each data source that was not read, `uninspected` explains why.
+    `member_id` is None if the source file cannot be matched to a member. `program` is the member's image or binary.
+    `uninspected` gives the reason for each skipped data source.
     """
 
     label: str
@@ -49,10 +49,7 @@ class MemberUpgradeFacts:
 
     @property
     def errors_by_source(self) -> Mapping[str, str]:
-        """Maps each data source that etcd loads at startup to the reason why it could not be inspected.
-
-        The reason is an empty string if the source was read successfully.
-        """
+        """The read error for each data source that etcd loads at startup, or an empty string on success."""
         read_errors = self.records.read_errors if self.records is not None else {}
         return {source: self.uninspected.get(source) or read_errors.get(source, "") for source in STARTUP_SOURCES}
 
@@ -73,9 +70,9 @@ class MemberUpgradeFacts:
 class RollbackSnapshot:
     """A pinned, verified snapshot for rolling back an upgrade.
 
-    To be usable, the snapshot must come from the previous etcd minor version and have the same members as the cluster.
-    All fields come from the snapshot's manifest and labels, so no separate record is stored. `programs` maps each node
-    to the etcd binary or image that it ran before the upgrade.
+    The snapshot is usable only if it comes from the previous etcd minor version and the membership has not changed. All
+    fields come from its manifest and labels. `programs` maps each node to the etcd binary or image that it ran before
+    the upgrade.
     """
 
     id: str
@@ -133,10 +130,10 @@ def live_members(cluster: ClusterCheck, running: EtcdVersion) -> tuple[Member, .
 
 @dataclass(frozen=True)  # `cached_property` does not work with slots.
 class UpgradeFacts:
-    """The information collected about a cluster before an upgrade.
+    """Cluster information collected before an upgrade.
 
-    `running` is the lowest member version, or the version that wrote the inspected file. Its patch number is meaningful
-    only if `is_patch_known` is true. `cluster` is None if no member was queried.
+    `running` is the lowest member version or, if a file is checked, the version that wrote it. The patch number is
+    valid only if `is_patch_known` is true. `cluster` is None if no member was queried.
     """
 
     target: UpgradeTarget
@@ -174,7 +171,7 @@ class UpgradeFacts:
     def misrecorded(self) -> Sequence[tuple[MemberUpgradeFacts, tuple[MisrecordedMember, ...]]]:
         """The incorrect membership records in each member's database.
 
-        A member that responds is part of the cluster, so it is never reported as removed.
+        Reachable members are still in the cluster, so they are never reported as removed.
         """
         statuses = self.cluster.view.statuses if self.cluster is not None else ()
         reachable_ids = {status.member_id for _, status in statuses}

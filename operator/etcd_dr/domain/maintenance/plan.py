@@ -1,13 +1,13 @@
 """Plans which members to defragment and in what order, and checks that it is safe to proceed.
 
-A member cannot serve requests during defragmentation. All voting members must therefore be reachable and up to date,
-and the others must be able to keep quorum. The leader is defragmented last.
+A member cannot serve requests during defragmentation, so the cluster must have quorum without it. All voting members
+must be reachable and up to date. The leader is defragmented last.
 
 Automatic defragmentation is rate limited:
 
 - A member is defragmented at most once a day, unless the NOSPACE alarm is blocking writes.
-- After a failure, no member is defragmented for one day.
-- If the last run freed little space, the member is skipped until much more space is reclaimable.
+- A failure pauses all defragmentation for one day.
+- If the last run freed little space, the member is skipped until significantly more space can be reclaimed.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class DefragmentationBlockReason(StrEnum):
 
     @property
     def is_transient(self) -> bool:
-        """Whether the problem often resolves within a minute or two."""
+        """Whether the problem tends to clear within a minute or two."""
         return self in (DefragmentationBlockReason.QUORUM, DefragmentationBlockReason.SNAPSHOT)
 
 
@@ -97,10 +97,10 @@ class PlannedDefragmentation:
 
 @dataclass(frozen=True, slots=True)
 class NodeLimits:
-    """The disk space and time limits that apply when a member is defragmented.
+    """The disk space and time limits for defragmenting a member.
 
-    The time limit is how long the member's liveness probe can fail before the kubelet restarts it. A limit is None if
-    it is unknown or does not apply.
+    The time limit is how long liveness probes can fail before the kubelet restarts etcd. A limit is None if it is
+    unknown or does not apply.
     """
 
     free_bytes: int | None = None
@@ -163,7 +163,7 @@ def plan_defragmentation(
 
 
 def disk_space_blocker(member: PlannedDefragmentation, *, free_bytes: int | None) -> DefragmentationBlocker | None:
-    """Return a blocker if the member is known to have too little disk space for defragmentation.
+    """Block defragmentation if the member is known to have insufficient disk space.
 
     Defragmentation needs extra space because etcd copies the live data to a second file while the WAL continues to grow
     (backend.go, defrag).
@@ -246,7 +246,7 @@ def _is_recent(run: Defragmentation, now: datetime) -> bool:
 def _recent_failure(record: MaintenanceRecord, now: datetime) -> DefragmentationBlocker | None:
     """Return a blocker if a defragmentation failed recently.
 
-    The problem that caused the failure could also make the next member unavailable.
+    Defragmenting another member could fail the same way and take it offline.
     """
     failed = next((run for run in record.defragmented if run.failure and _is_recent(run, now)), None)
     if failed is None:

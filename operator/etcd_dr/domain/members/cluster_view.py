@@ -1,14 +1,13 @@
 """Combines the responses of individual endpoints into one view of the cluster.
 
-- If endpoints report different cluster IDs, the view uses an ID that is recorded in the snapshot store's ownership
-  marker. If there is no such ID, it uses the most common one. In a tie, it prefers a cluster that has a leader, and
-  then the lower ID.
+- If endpoints report different cluster IDs, the cluster that owns the snapshot store is preferred, followed by the most
+  common ID. Ties go to a cluster with a leader, and then to the lower ID.
 - The member list comes from the member with the highest applied index, because membership changes are applied through
   the Raft log. The Raft term breaks ties.
 - If the member list and the Raft configuration disagree about a member's role, the Raft configuration takes precedence
   (see domain/health/membership.py).
-- If several endpoints reach the same member, the view uses the first one that responded. It uses a gRPC proxy only if
-  the member was not reached directly.
+- If several endpoints reach the same member, the first responding endpoint is used. A gRPC proxy is used only if the
+  member was not reached directly.
 """
 
 from __future__ import annotations
@@ -99,9 +98,9 @@ def _addresses(endpoint: EndpointObservation) -> set[HostPort]:
 
 @dataclass(frozen=True, slots=True)
 class ListedMember:
-    """An entry in the member list, with its endpoints.
+    """A member list entry and its endpoints.
 
-    `is_loopback_only` is true if it advertises the same loopback address as other members, as on k0s.
+    `is_loopback_only` is true if the member advertises the same loopback address as its peers, as on k0s.
     """
 
     member: Member
@@ -131,10 +130,11 @@ class ListedMember:
 class ClusterView:
     """The identity, membership and reachability of a cluster, derived from one health check.
 
-    - `is_certain` is false if no endpoint responded or several cluster IDs were tied.
-    - `reachable` has one endpoint for each responding member, in the observed order.
-    - `foreign` contains the endpoints that belong to other clusters.
-    - `reported_members` is the list that etcd returned. In `members`, the roles in `disputed` are corrected.
+    - `is_certain` is false if no endpoint responded or there is a tie between cluster IDs.
+    - `reachable` has one endpoint per responding member, in probe order.
+    - `foreign` lists endpoints of other clusters.
+    - `reported_members` is etcd's member list. `members` is the same list with corrected roles for the `disputed`
+      members.
     """
 
     cluster_id: int | None
@@ -312,11 +312,11 @@ def _choose_cluster(responded: Sequence[EndpointObservation], expected: frozense
 
 
 def _was_rebootstrapped(endpoint: EndpointObservation, same_id: Sequence[EndpointObservation]) -> bool:
-    """Return whether the member belongs to a new cluster that has the same ID as the original cluster.
+    """Return whether the member belongs to a new cluster that reuses the original cluster ID.
 
-    If a member loses its data and bootstraps with its original flags, it gets the same member ID and cluster ID as
-    before. The new cluster can be recognized because its leader has quorum, while another member with more data is
-    missing from the leader's member list. That cannot happen within a single cluster.
+    A member that loses its data and bootstraps with its original flags gets the same member and cluster IDs as before.
+    This is detected when a leader has quorum but its member list omits a member that has more data, which cannot happen
+    within a single cluster.
     """
     leader = next((peer for peer in same_id if status_of(peer).member_id == status_of(endpoint).leader_id), None)
     if leader is None or not leader.quorum_read.is_known or leader.members.value is None:

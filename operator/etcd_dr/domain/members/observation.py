@@ -238,9 +238,9 @@ class EndpointObservation:
     """The probe results for one client URL.
 
     - `is_configured` is false if the URL was discovered from a member list.
-    - `status_again` is a second status response, requested after the read probes. etcd does not read the revision and
-      the applied index atomically, so the two values are known to belong together only if both responses agree. If the
-      responses differ, they give only lower and upper bounds.
+    - `status_again` is a second status response, requested after the test reads. etcd does not read the revision and
+      the applied index atomically, so the pair is reliable only if both responses match. Otherwise, the responses give
+      only lower and upper bounds.
     - `other_members` contains the IDs of other members that responded at the same URL.
     - `addresses` contains the host's IP addresses. They are resolved only if the endpoint did not respond.
     """
@@ -257,10 +257,10 @@ class EndpointObservation:
     addresses: tuple[str, ...] = ()
 
     def without_other_members(self) -> EndpointObservation:
-        """Return a copy that keeps only the responses from the member that answered the first status request.
+        """Return a copy with responses from only one member, identified by the first status response.
 
         A load-balanced URL can reach a different member on each connection. The TLS certificate is always kept, because
-        it describes the URL rather than a particular member.
+        it applies to the URL rather than to a particular member.
         """
         first = self.status.value
         second = self.status_again.value
@@ -290,7 +290,7 @@ class EndpointObservation:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the member applied no entries between the two status calls."""
+        """Whether the applied index stayed the same during the check."""
         first = self.status.value
         second = self.status_again.value
         if first is None or second is None:
@@ -300,12 +300,11 @@ class EndpointObservation:
     def unexplained_revisions(self, other: EndpointObservation) -> int:
         """Return how many revisions this member is ahead of `other` after allowing for replication lag.
 
-        Each revision requires its own Raft entry, so lag can explain at most one revision for each entry that `other`
-        has not applied.
+        Each revision requires its own Raft entry, so lag accounts for at most one revision per unapplied entry.
 
-        The result is a lower bound, even during concurrent writes, because each member's status is read twice. Every
-        revision in the first response is committed by the time of the second, and every entry that the first response
-        reports as applied is visible in the second (server/etcdserver: applyEntryNormal, updateCommittedIndex).
+        Each member's status is read twice, which makes the result a lower bound even during concurrent writes. By the
+        second read, all revisions from the first read are committed, and all entries it reported as applied are visible
+        (server/etcdserver: applyEntryNormal, updateCommittedIndex).
 
         Returns 0 if either member has no leader, because a restarted member may not know the commit index yet.
         """

@@ -96,10 +96,10 @@ class QuorumCounts:
 
 @dataclass(frozen=True, slots=True)
 class Quorum:
-    """A quorum verdict and the counts that support it.
+    """The quorum status and related member counts.
 
-    `tolerance` is the number of additional voting members that can fail, or None if unknown. `view_is_partial` is true
-    if the cluster has quorum, but too few members are reachable from this machine to calculate the tolerance.
+    `tolerance` is how many more voters can fail without losing quorum, or None if unknown. `view_is_partial` is true if
+    the cluster has quorum, but too few members are reachable from this machine to calculate the tolerance.
     """
 
     verdict: QuorumVerdict
@@ -114,7 +114,10 @@ class Quorum:
 
 
 def evaluate_quorum(view: ClusterView, *, is_local_fault: bool = False, inspect_command: str = "") -> Quorum:
-    """Determine whether the cluster has quorum. `is_local_fault` means that a local problem prevented all queries."""
+    """Determine whether the cluster has quorum.
+
+    Set `is_local_fault` if a local error prevented all queries.
+    """
     if is_local_fault:
         reason = "no member could be queried from this machine"
         return _build_quorum(count_responses(view), QuorumVerdict.CANNOT_TELL, reason, would_tell=_FIX_LOCAL_FAULT_HINT)

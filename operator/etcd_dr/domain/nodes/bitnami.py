@@ -17,7 +17,7 @@ _DISASTER_RECOVERY_VARIABLE = "ETCD_DISASTER_RECOVERY"
 
 @dataclass(frozen=True, slots=True)
 class ScriptSetting:
-    """A chart setting that enables a destructive script."""
+    """A Helm value that enables a destructive script."""
 
     name: str
     title: str

@@ -64,10 +64,9 @@ def release_rows() -> Iterator[tuple[str, str]]:
 
 
 def format_releases_with(etcd: EtcdVersion, distribution: str) -> str:
-    """Format a list of the distribution's releases that include the given etcd version.
+    """Format the distribution's releases that bundle the given etcd version or a later patch release.
 
-    Later patch releases of the same etcd minor version also count. An example result is `1.32.12 and later patches,
-    1.33.8 to 1.33.10`.
+    Example: `1.32.12 and later patches, 1.33.8 to 1.33.10`.
     """
     ranges = []
     for minor, entries in RELEASES_BY_DISTRIBUTION[distribution].items():

@@ -67,9 +67,9 @@ class NodeSetup:
 
 @dataclass(frozen=True, slots=True)
 class DiscoveredNode:
-    """A node and the result of inspecting it.
+    """A node and its inspection result.
 
-    After an inspection, one of `setup`, `server` (k3s, RKE2 or k0s) and `error` is set.
+    Inspection sets either `setup`, `server` (for k3s, RKE2 or k0s) or `error`.
     """
 
     name: str

@@ -23,7 +23,7 @@ def restored_size_bytes(source_bytes: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class DiskShortage:
-    """A file system with too little space for a restore. `free_bytes` is the space expected at restore time."""
+    """A file system with insufficient space for a restore. `free_bytes` is the projected free space."""
 
     mounted_on: str
     free_bytes: int

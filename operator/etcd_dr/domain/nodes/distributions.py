@@ -1,13 +1,13 @@
 """Detection, file locations and restore instructions for k3s, RKE2 and k0s servers.
 
 These distributions manage etcd themselves and have their own restore commands. etcd-dr prints those commands but does
-not run them. As in a recovery plan, a manual step for a known node starts with `NODE: `.
+not run them. Node-specific instructions are prefixed with `NODE: `.
 
 `--data-dir` changes the server's root directory. It can be set in config.yaml, config.yaml.d or the systemd unit, in
 increasing order of precedence (k3s: pkg/configfilearg/parser.go).
 
 A manual cluster reset does not inherit the unit's flags or environment, so the printed command includes both. Flags
-that contain secrets are omitted, and the server reads the token from its file.
+that contain secrets are omitted. The server token is read from disk instead.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ The distributions' own restore commands cannot bump the revision. Callers must a
 class Distribution:
     """The default paths and commands of a Kubernetes distribution that embeds etcd.
 
-    Relative paths are resolved against `root`. A field is empty if it does not apply to the distribution. `subcommand`
-    makes `program` run as a server. `join_config_paths` lists the files that can specify which server to join.
-    `metrics_url` is reachable only from the server itself.
+    Relative paths are resolved against `root`. Fields that do not apply are empty. `program` and `subcommand` form the
+    server's start command. `join_config_paths` lists the files that can specify which server to join. `metrics_url` is
+    reachable only from the server itself.
     """
 
     name: str
@@ -189,8 +189,8 @@ class DistributionServer:
     ) -> Iterator[str]:
         """Yield the manual steps for restoring a k3s or RKE2 cluster on this server.
 
-        `others` indicates, for each of the other servers, whether it has etcd data. `fetch` is the command that
-        downloads the snapshot, without the `--to` option.
+        `others` maps each remaining server to True if it has etcd data. `fetch` is the snapshot download command,
+        without the `--to` option.
         """
         distribution = self.distribution
         prefix = f"{node}: " if node else ""
@@ -313,7 +313,7 @@ def _parse_flags(flags: Sequence[str]) -> dict[str, object]:
 
 
 def _reset_flags(flags: Sequence[str]) -> Iterator[str]:
-    """Yield the arguments for a cluster reset, omitting flags that a reset rejects or that contain secrets."""
+    """Yield the arguments for a cluster reset, omitting incompatible flags and flags that contain secrets."""
     is_dropped = False
     for flag in flags:
         if flag.startswith("-"):

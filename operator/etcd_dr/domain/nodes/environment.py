@@ -1,16 +1,17 @@
-"""Comparison of the environment recorded in a snapshot with the current environment.
+"""Compares the environment recorded in a snapshot with the current environment.
 
-A restore reverts the database, but not the nodes, keys or configured passwords. If they no longer match, etcd runs but
-the cluster may reject tokens, logins or writes. Only observed differences are reported, so an empty result does not
+A restore reverts the database, but not the nodes, keys or configured passwords. If these no longer match the database,
+etcd runs but the cluster may reject tokens, logins or writes. Detection is best-effort, so an empty result does not
 guarantee compatibility.
 
-- Public keys are compared instead of files. A new encoding, an additional key or a renewed certificate does not
-  invalidate existing tokens and certificates.
-- A changed key is never restored automatically. The node may have been reinstalled, or the key may have been rotated
-  because it leaked. The hints cover both cases.
+- Public keys are compared instead of files, because re-encoding a file, adding a key or renewing a certificate does not
+  invalidate existing credentials.
+- A changed key is never restored automatically, because the node may have been reinstalled or the key rotated after a
+  leak.
 - etcd stores its users in the database, so a restore reverts their passwords. Certificate logins are not checked,
-  because etcd uses the common name as the user and requires no password.
-- A recovery removes only stale API server addresses. For missing nodes and webhooks, it prints commands.
+  because they use the common name and require no password.
+- A recovery automatically removes only stale API server addresses. It prints commands for handling missing nodes and
+  webhooks.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ _DEFAULT_CA_CONSEQUENCE = (
 class EnvironmentDifference(StoredRecord):
     """A difference between a snapshot's environment and the current environment.
 
-    As in a finding, the summary starts in lowercase and the steps are complete sentences.
+    `summary` starts in lowercase. `before` and `after` are complete sentences.
     """
 
     code: str
@@ -213,8 +214,8 @@ def missing_keys_difference(
 ) -> EnvironmentDifference:
     """Describe an EncryptionConfiguration that lacks some of the snapshot's encryption keys.
 
-    `names` lists the missing keys, such as `aescbc key1`. `includes_write_key` is true if a missing key was being used
-    to encrypt new objects when the snapshot was taken. Such a key is certain to be needed to read the restored data.
+    `names` lists the missing keys, such as `aescbc key1`. `includes_write_key` is true if they include the key that was
+    active when the snapshot was taken, which is always required to read the restored data.
     """
     keys = f"the snapshot's encryption {singular_or_plural(len(names), 'key', 'keys')} {', '.join(names)}"
     unreadable = (
@@ -330,7 +331,7 @@ def _format_node_names(nodes: Sequence[NodeFingerprints]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class MachineIdentity:
-    """The names and addresses of a current node. They may be incomplete if the node was not inspected."""
+    """A node's current names and addresses, which may be incomplete if the node was not inspected."""
 
     names: frozenset[str]
     was_inspected: bool
@@ -346,10 +347,10 @@ def find_missing_nodes(
 ) -> tuple[RecordedNode, ...]:
     """Return the control-plane nodes in the snapshot that do not match any current machine.
 
-    No nodes are returned in two inconclusive cases:
+    The result is empty if the comparison is inconclusive:
 
-    - A machine was not inspected and matches no node. That machine could be any of the nodes that appear to be missing.
-    - None of the nodes match a machine. etcd may be running on dedicated machines that are not Kubernetes nodes.
+    - An unmatched machine was not inspected, so it could be one of the missing nodes.
+    - No node matches any machine, so etcd may be running on dedicated machines outside Kubernetes.
     """
     missing = tuple(node for node in resources.nodes if not any(machine.matches(node) for machine in machines))
     unidentified = [
@@ -474,7 +475,7 @@ def compare_login(
 
 
 def find_login_problem(login: LoginIdentity, users: KnownUsers | None) -> tuple[str, str]:
-    """Return a (problem, hint) pair if the configured credentials cannot log in to the restored cluster.
+    """Return a (problem, hint) pair if the restored cluster would reject the configured credentials.
 
     Both strings are empty if no problem is detected.
     """

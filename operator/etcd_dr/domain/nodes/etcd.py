@@ -116,10 +116,10 @@ def raise_if_forces_new_cluster(launch: LaunchConfig | None, *, node: str) -> No
 
 @dataclass(frozen=True, slots=True)
 class ConfigFileFault:
-    """An error in reading etcd's --config-file.
+    """A failure to read etcd's --config-file.
 
-    `problem` is a phrase that follows the path in a message, such as `does not exist`. `line` is the line number of a
-    YAML syntax error, or None for other errors.
+    `problem` is the text to print after the file's path, such as `does not exist`. `line` is the line number of a YAML
+    syntax error, or None for other errors.
     """
 
     path: str
@@ -184,7 +184,7 @@ class DataState:
 
     @property
     def is_lost_on_exit(self) -> bool:
-        """Whether the database was deleted and will be lost when the etcd process that has it open exits."""
+        """Whether the database file is deleted but still open, and will be lost when etcd exits."""
         return self.has_deleted_open_files and self.database_bytes is None
 
 

@@ -1,6 +1,6 @@
-"""A small record of the environment that a snapshot depends on.
+"""A record of a snapshot's environment requirements.
 
-The record contains no secrets. It is collected while the snapshot's database is available in unencrypted form.
+The record is built from the unencrypted database, but contains no secrets.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from etcd_dr.domain.stale_state import StaleKubernetesState
 
 
 class Expectations(StoredRecord):
-    """The environment that the database and its companion files depend on. A field is None if it was not checked."""
+    """The environment required by the database and its companion files. Unchecked fields are None."""
 
     nodes: tuple[NodeFingerprints, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
     """For each node, the public parts of its keys and CA certificates, and its API server's flags."""

@@ -1,8 +1,8 @@
 """Fingerprints of a node's service account keys and CA certificates.
 
-A key's fingerprint is the hexadecimal SHA-256 of its DER-encoded public key (SubjectPublicKeyInfo), as printed by
-`openssl pkey -pubout -outform DER | sha256sum`. It reveals no secret, and it is the same for PKCS#1, PKCS#8, SEC 1, a
-public key and a certificate.
+A fingerprint is the hex SHA-256 digest of the DER-encoded public key (SubjectPublicKeyInfo), as printed by `openssl
+pkey -pubout -outform DER | sha256sum`. It is not secret and is the same for all formats (PKCS#1, PKCS#8, SEC 1, public
+key or certificate).
 
 A file can contain several keys. Unreadable PEM blocks are skipped, as in kube-apiserver (client-go, util/keyutil,
 ParsePublicKeysPEM).
@@ -48,7 +48,7 @@ _PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]{3,40})-----.*?-----END \1-----"
 
 
 class KeyFile(StoredRecord):
-    """The fingerprints of one file: the SHA-256 of each public key and each CA certificate in DER encoding."""
+    """The SHA-256 fingerprints of the public keys and CA certificates in a file, hashed in DER form."""
 
     path: str
     keys: tuple[str, ...]
@@ -59,7 +59,7 @@ class KeyFile(StoredRecord):
 class NodeFingerprints(StoredRecord):
     """The key fingerprints and API server flags of one node.
 
-    `node` is the origin that is recorded for the node's companion files.
+    `node` is the node name used as the prefix of its companion files.
     """
 
     node: str

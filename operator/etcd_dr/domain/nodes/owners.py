@@ -26,9 +26,8 @@ class OwnerState(StrEnum):
 class OwningController:
     """A controller or script that must be paused during a recovery.
 
-    `name` identifies the type of controller, and `title` describes the specific object. `harm` describes how the
-    controller would interfere, and is worded to follow `title` in a sentence. The pause and resume commands must be run
-    in the listed order.
+    `name` is the controller type, and `title` identifies the instance. `harm` explains how the controller would
+    interfere, and is appended to `title` in messages. The pause and resume commands must be run in the listed order.
     """
 
     name: str
@@ -67,7 +66,7 @@ def pause_hints(owners: Iterable[OwningController]) -> tuple[str, ...]:
 
 
 def resume_hints(owners: Iterable[OwningController]) -> tuple[str, ...]:
-    """Return hints for resuming the controllers after a recovery, starting with the one paused last."""
+    """Return hints for resuming the paused controllers after a recovery, in reverse order."""
     hints = [
         hint(f"After all members are healthy, resume {owner.title}:", *map(ShellCommand, owner.resume_commands))
         for owner in owners

@@ -1,14 +1,14 @@
-"""Platform-specific capabilities, commands and hints, with one class for each way of running etcd.
+"""Capabilities, commands and hints for the platforms that run etcd, with one class per platform.
 
-Callers check a platform's attributes instead of its name, so they need no changes when a platform is added. The code
-that operates on nodes is in adapters/platforms.
+Callers check a platform's attributes instead of its name, so they need no changes when a platform is added. Node
+operations are in adapters/platforms.
 
-Commands are quoted for pasting into a shell, with independent commands on separate lines. Use `ShellCommand` or
-`fill_hint` to include them in a hint.
+Commands are shell-quoted, with independent commands on separate lines. Use `ShellCommand` or `fill_hint` to include
+them in a hint.
 
-Restart commands can hang, so those that run on a node are wrapped in timeout(1). talosctl runs on the user's machine,
-where timeout(1) may be missing, as on macOS. Because talosctl has no restart timeout of its own, the `RESTART_KUBELET`
-hint tells the user how long to wait.
+Restart commands can hang, so they are wrapped in timeout(1) when run on a node. talosctl has no restart timeout and
+runs on the user's machine, which may lack timeout(1) (macOS, for example). The `RESTART_KUBELET` hint therefore tells
+the user how long to wait.
 """
 
 from __future__ import annotations
@@ -171,10 +171,9 @@ class Platform:
         )
 
     def releases_with(self, release: str) -> str:
-        """Return a parenthetical note that lists the distribution releases that include a given etcd version.
+        """Format the distribution releases that ship an etcd version, such as ` (k3s 1.33.8 to 1.33.10)`.
 
-        An example result is ` (k3s 1.33.8 to 1.33.10)`. The etcd version is the first word of `release`. Returns an
-        empty string if the platform can run any etcd version.
+        `release` must start with the etcd version. Returns an empty string if the platform can run any etcd version.
         """
         if self.supports_any_etcd_version:
             return ""

@@ -3,9 +3,8 @@
 A member's advertised URL is used only if it contains the pod's name. A shared Service URL or a pod IP address does not
 reliably identify a member, so it is replaced with the pod's DNS name in the headless Service.
 
-If a script starts etcd, the settings are guessed from the flags that appear literally in the script. At worst, a wrong
-guess causes the connection to fail. This module does not check which certificates belong together, because that would
-require the cryptography library.
+If a script starts etcd, the settings are inferred from literal flags in the script. At worst, the connection fails.
+Certificates are not validated against each other, because that would require the cryptography library.
 """
 
 from __future__ import annotations
@@ -91,7 +90,7 @@ class PodEtcd:
         return next((url for url in pod_urls if "$" not in url and url_host_port(url)[1]), None)
 
     def pod_for_host(self, host: str) -> str | None:
-        """Return the name of the pod that a hostname refers to, or None if it is outside this StatefulSet.
+        """Return the pod name for a hostname, or None if the host is not part of this StatefulSet.
 
         The pod does not have to exist.
         """
@@ -114,7 +113,7 @@ class PodEtcd:
         return f"{'https' if self.get('cert-file') else 'http'}://{host}:{next(ports, _CLIENT_PORT)}"
 
     def is_unreachable_by_port_forward(self, port: int) -> bool:
-        """Return whether etcd listens on the port only at a specific, non-loopback address.
+        """Return whether etcd binds the port only to a specific non-loopback address.
 
         Port forwarding connects to localhost, so it cannot reach such a listener.
         """

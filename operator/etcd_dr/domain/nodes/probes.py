@@ -1,4 +1,4 @@
-"""The kubelet's liveness probe of an etcd container."""
+"""Liveness probes for etcd containers."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def liveness_seconds(container: Mapping[str, Any]) -> int | None:
 def member_liveness_seconds(report: StatefulSetReport, member_name: str) -> int | None:
     """Return how many seconds a member's database can be blocked before the kubelet restarts the member.
 
-    If no pod has the member's name, the shortest limit among all pods is returned. The limits are read from the running
+    If no pod matches the member's name, return the minimum across all pods. Probe settings are read from the running
     pods, because a change to the pod template may not have been rolled out yet.
     """
     if report.statefulset is None:

@@ -1,8 +1,8 @@
-"""Resolution of the `--to` option to the etcd version that an upgrade installs.
+"""Resolves the `--to` option to the target etcd version of an upgrade.
 
-The option accepts an etcd version (3.x) or a version of Kubernetes, Talos, k3s or RKE2 (1.x). An unlisted patch release
-of a distribution uses the closest earlier entry in bundled_etcd.py. An unknown minor release is rejected, because a
-wrong guess would invalidate the upgrade check.
+The option accepts an etcd version (3.x) or a Kubernetes, Talos, k3s or RKE2 version (1.x). If a distribution's patch
+release is not in bundled_etcd.py, the closest earlier release is used. Unknown minor releases are rejected, because
+guessing could invalidate the upgrade check.
 
 For known problems in individual etcd releases, see docs/concepts/upgrade-checks.md.
 """

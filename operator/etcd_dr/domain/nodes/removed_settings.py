@@ -123,10 +123,10 @@ class RemovedSetting:
 
 
 def find_removed_settings(settings: SettingsBySource, minors: Sequence[tuple[int, int]]) -> tuple[RemovedSetting, ...]:
-    """Return the configured settings that are removed in any of the given etcd minor versions.
+    """Return the configured settings that were removed in the given etcd minor versions.
 
-    An environment variable or configuration file key is not reported if it is disabled and has no replacement, because
-    it is harmless. A removed flag is always reported, because it prevents etcd from starting.
+    Disabled environment variables and configuration file keys with no replacement are harmless, so they are skipped.
+    Removed flags are always reported, because they prevent etcd from starting.
     """
     sources = (
         (EtcdSettingSource.FLAG, settings.flags),

@@ -1,8 +1,8 @@
-"""Immutable results of inspecting control-plane nodes, through a shell or the Talos machine API.
+"""Immutable results of inspecting control-plane nodes through a shell or the Talos machine API.
 
-An unknown value is None, `NOT_PROBED` or empty, and is distinguished from a confirmed absence. Paths refer to the
-node's file system, and settings are keyed by etcd flag name. Times are timezone-aware UTC and use the local clock
-unless stated otherwise.
+Unknown values (None, `NOT_PROBED` or empty) are distinct from values known to be absent. Paths refer to the node's file
+system, and settings are keyed by etcd flag name. Times are timezone-aware UTC and come from this machine's clock unless
+noted.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class HostCertificate:
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """The result of inspecting one node. Some fields are set only by `doctor`, and not during a recovery."""
+    """The result of inspecting one node. Some fields are set only by the `doctor` command."""
 
     # Connection
     name: str
@@ -201,11 +201,10 @@ class NodeReport:
     def from_talos(cls, talos: TalosReport) -> NodeReport:
         """Convert Talos API results to a platform-independent report.
 
-        If a query failed, the corresponding fields are left unset, and `unknown_reason` lists the error.
+        If a query failed, the corresponding fields are left unset, and `unknown_reason` contains the error.
 
-        The etcd cluster ID is left unset because Talos does not report it. The identifier that adapters/talos derives
-        from the cluster's CA is not a substitute. It stays the same after a recovery, so it cannot distinguish old data
-        from restored data.
+        The etcd cluster ID is left unset because Talos does not report it. An ID derived from the cluster's CA would
+        not change after a recovery, so it could not distinguish old data from restored data.
         """
         launch = talos.launch
         mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
@@ -229,7 +228,7 @@ class NodeReport:
 
     @property
     def unknown_launch_message(self) -> str:
-        """A message that explains why the startup configuration is unknown. Use it only if `etcd` is None."""
+        """The reason why the startup configuration is unknown. Only meaningful if `etcd` is None."""
         if self.problem:
             return f"cannot determine how {self.name} starts etcd: {self.problem}"
         return f"no etcd startup configuration was found on {self.name}"

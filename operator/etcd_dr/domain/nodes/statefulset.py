@@ -117,7 +117,7 @@ class StatefulSet:
 
     @property
     def has_bitnami_script(self) -> bool:
-        """Whether etcd is started by Bitnami's script and has no settings that only that script understands."""
+        """Whether etcd uses Bitnami's startup script without any `ETCD_CFG_*` variables."""
         container = self.container
         names = {entry["name"] for entry in container.get("env") or ()}
         is_plain = not (container.get("command") or container.get("args") or any("ETCD_CFG_" in name for name in names))

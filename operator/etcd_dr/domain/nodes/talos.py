@@ -1,10 +1,10 @@
 """The state of a Talos node as reported by its machine API.
 
-A client's roles are the organizations in its certificate. `ROLES_BY_CALL` lists the roles that permit each call (Talos:
-internal/pkg/rbac and the rules in machined's apid service).
+Client roles come from the certificate's Organization field. `ROLES_BY_CALL` lists the roles that permit each call
+(Talos: internal/pkg/rbac and the rules in machined's apid service).
 
-Resources are identified by namespace, full type and ID, because only talosctl supports aliases. Their schemas can vary
-between releases, so read them with `mapping_or_empty` and `items_or_empty`.
+Resources are identified by namespace, full type and ID, because only talosctl supports aliases. Resource schemas vary
+by release, so read fields with `mapping_or_empty` and `items_or_empty`.
 """
 
 from __future__ import annotations
@@ -76,10 +76,10 @@ ROLES_BY_CALL: dict[str, tuple[TalosRole, ...]] = {
 
 
 def missing_role(call: str, granted_roles: Sequence[str], *, is_sensitive: bool = False) -> TalosRole:
-    """Return the least privileged Talos role that would permit an API call that was denied.
+    """Return the least privileged Talos role that would allow a denied API call.
 
-    Roles that the client already has are skipped even if they normally permit the call, because an older Talos release
-    may require a more privileged role. Set `is_sensitive` for resources that only administrators can read.
+    The client's current roles are excluded, because older Talos releases may require more privileges for the same call.
+    Set `is_sensitive` for resources that only administrators can read.
     """
     roles = _ADMIN if is_sensitive else ROLES_BY_CALL.get(call, _READER)
     return next((role for role in roles if role not in granted_roles), TalosRole.ADMIN)
@@ -141,9 +141,9 @@ class ServiceReport:
 
     @property
     def crashes(self) -> tuple[str, ...]:
-        """The messages of recent crashes, oldest first.
+        """Recent crash messages, oldest first.
 
-        A crash is ignored if the service was later healthy for more than ten minutes.
+        A crash is ignored if the service later stayed healthy for more than ten minutes.
         """
         messages: list[str] = []
         next_event_at: datetime | None = None
@@ -327,7 +327,7 @@ class TalosReport:
 def is_time_synced(status: object) -> bool | None:
     """Return whether a node's clock is synchronized according to its TimeStatus, or None if unknown.
 
-    If time synchronization is disabled, the result is True, because Talos also allows a bootstrap in that case.
+    Returns True if time synchronization is disabled, because that does not block a Talos bootstrap.
     """
     time_status = mapping_or_empty(status)
     if time_status.get("syncDisabled"):

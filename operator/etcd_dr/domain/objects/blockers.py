@@ -83,7 +83,7 @@ Removing these finalizers manually can lose data or leak billable resources.
 
 
 class ObjectBlocker(NamedTuple):
-    """The reason why an object is blocked, and a hint for resolving it. Each is empty if unknown."""
+    """The reason an object is blocked and a suggested fix. Either field is empty if unknown."""
 
     cause: str = ""
     next_step: str = ""

@@ -55,8 +55,8 @@ class ObjectBody:
     def text(self, *path: ObjectField) -> str:
         """Return the string at a field path, or an empty string if the field is absent.
 
-        The result is also empty if the path leads through a field that is not a nested message. For example, protobuf
-        field 2 is the spec in most kinds, but in a StorageClass it is a plain string that names the provisioner.
+        The result is also empty if an intermediate field is not a message. For example, protobuf field 2 is usually the
+        spec, but in a StorageClass it is the provisioner name.
         """
         try:
             return next(self._texts(path), "")
@@ -162,7 +162,7 @@ def _values_at(content: Any, path: FieldPath) -> Iterator[Any]:
 
 
 def _update_at(content: Any, path: FieldPath, change: Callable[[Any], Any], *, create: bool = False) -> Any:
-    """Return a copy with `change` applied to the field at a path. The field is removed if `change` returns None."""
+    """Return a copy with `change` applied to a nested field. The field is removed if `change` returns None."""
     if isinstance(content, bytes):
         return rewrite_fields(content, [step.number for step in path], change)
     if isinstance(content, list):

@@ -111,10 +111,9 @@ def find_recent_deletions(changes: Iterable[KeyVersion], *, keys: ClusterKeys = 
 
 
 def estimate_revision_times(changes: Iterable[KeyVersion], *, keys: ClusterKeys) -> RevisionTimes:
-    """Estimate the time at which each revision was written.
+    """Estimate when each revision was written.
 
-    `find_recent_deletions` makes the same estimate, but this function uses less memory because it does not track
-    deletions.
+    This uses less memory than `find_recent_deletions`, which computes the same estimates but also tracks deletions.
     """
     parse_key = lru_cache(_KEY_CACHE_SIZE)(keys.parse_key)
     samples = [
@@ -127,11 +126,10 @@ def estimate_revision_times(changes: Iterable[KeyVersion], *, keys: ClusterKeys)
 
 
 def _merge_older_version(deletion: ObjectDeletion, change: KeyVersion) -> ObjectDeletion:
-    """Return a key's deletion record, updated with the next older version of that key.
+    """Merge an older version of a key into its deletion record.
 
-    The caller passes the versions from newest to oldest to find where the most recent deletion started.
-    `deletion.start_revision` is 0 until a deletion is found. If `change` was written before that deletion started,
-    `deletion` is returned unchanged, and the caller can skip the remaining versions.
+    Pass versions from newest to oldest to find the start of the latest deletion. `deletion.start_revision` is 0 until a
+    deletion is found. Once `change` predates the deletion, the record is returned unchanged and the caller can stop.
     """
     value = change.value or b""
     obj = read_object(change.key, value) if may_be_terminating(value) else None
@@ -150,10 +148,10 @@ def _merge_older_version(deletion: ObjectDeletion, change: KeyVersion) -> Object
 
 
 def _build_time_index(samples: Iterable[_TimeSample]) -> RevisionTimes:
-    """Build an index of revision times from samples that are sorted by revision.
+    """Build a revision-to-time index from samples sorted by revision.
 
-    A sample that is marked as possibly stale is discarded if its timestamp is earlier than the previous one. Such
-    samples occur when a namespace is stuck terminating, because every update repeats its original `deletionTimestamp`.
+    Samples flagged `may_be_stale` are dropped if they go back in time. This happens when a namespace is stuck
+    terminating, because every update repeats its original `deletionTimestamp`.
     """
     accepted: list[tuple[int, datetime]] = []
     for revision, timestamp, may_be_stale in samples:
@@ -205,11 +203,10 @@ def find_parent_deletions(
 def _link_cascading_deletions(
     deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys
 ) -> Mapping[bytes, ObjectDeletion]:
-    """Return the deletions, with each cascading deletion linked to the namespace or CRD that caused it.
+    """Link each cascading deletion to the namespace or CRD deletion that caused it.
 
-    An object that was deleted this way is restored from the last revision before the deletion of its namespace or CRD
-    started. Later versions of the object are unsuitable, because controllers modify objects that are about to be
-    deleted.
+    The affected objects are restored to their state just before the cascade began, because controllers modify objects
+    during teardown.
     """
     adjusted = dict(deletions)
     parents = index_parent_deletions(deletions, keys)

@@ -94,15 +94,14 @@ _BUILD = ("build.openshift.io", "Build")
 
 
 def completion_evidence(obj: StoredObject) -> str:
-    """Return the field that shows that the object is a finished task, such as `status.phase: Succeeded`.
+    """Return the field that marks the object as a finished task, such as `status.phase: Succeeded`.
 
-    Returns an empty string if the object is not a finished task. Restoring a finished task needs approval, because the
-    restored object has no status and its controller would run the task again.
+    Returns an empty string for any other object. Restoring a finished task requires approval, because the restored
+    object has no status and its controller would run the task again.
 
-    Custom resources are classified heuristically. Long-running resources can also fail, so a `Failed` object counts as
-    finished only if its kind or the presence of a start time suggests that it is a task. Other ambiguous objects count
-    as finished, because asking for approval unnecessarily is less harmful than running a task such as a migration
-    twice.
+    Custom resources are classified heuristically. Long-running resources can also fail, so a `Failed` object is treated
+    as finished only if it looks like a task, based on its kind or on whether it has a start time. Other ambiguous
+    objects are treated as finished, because an unnecessary approval is safer than rerunning a task such as a migration.
     """
     if obj.builtin_kind:
         return _job_completion(obj) if obj.builtin_kind == "Job" else ""

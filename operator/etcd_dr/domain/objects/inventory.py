@@ -1,6 +1,6 @@
-"""Counts the Kubernetes objects in a snapshot and detects losses since the previous snapshot.
+"""Counts the Kubernetes objects in a snapshot and detects deletions since the previous snapshot.
 
-Objects that controllers routinely create and delete are not reported as lost.
+Objects that controllers routinely create and delete are not reported.
 """
 
 from __future__ import annotations
@@ -58,10 +58,10 @@ class ObjectCollection(NamedTuple):
 
     @property
     def stable_key(self) -> tuple[str, str, str, str]:
-        """An identifier for this collection that stays the same when encryption at rest is enabled.
+        """A collection identifier that is unaffected by encryption at rest.
 
-        The identifier omits the kind and any built-in API group. An encrypted object can be identified only by its etcd
-        key, which contains neither.
+        It omits the kind and any built-in API group, because neither can be determined from an encrypted object's etcd
+        key.
         """
         return self.prefix, self.namespace, self.resource, "" if is_built_in_group(self.group) else self.group
 
@@ -125,10 +125,10 @@ def count_folders(
 
 @dataclass(frozen=True, slots=True)
 class NamespaceLoss:
-    """The objects that disappeared from one namespace between two snapshots.
+    """The objects that disappeared from a namespace between two snapshots.
 
-    `namespace` is empty for cluster-scoped objects. `kinds` lists each kind with the number lost, largest first. The
-    field names are serialized as part of `LeaderStatus`, so they must not change.
+    `namespace` is empty for cluster-scoped objects. `kinds` holds the counts per kind, in descending order. The field
+    names are serialized as part of `LeaderStatus`, so they must not change.
     """
 
     namespace: str
@@ -219,7 +219,7 @@ class SnapshotObjects:
     def is_kubernetes(self) -> bool:
         """Whether the snapshot may belong to a Kubernetes cluster.
 
-        This is False only if the objects were counted successfully, none were found, and none were recently lost.
+        False only if counting succeeded and found no existing or recently deleted objects.
         """
         return self.counts is None or bool(self.counts) or bool(self.vanished)
 

@@ -40,10 +40,10 @@ class ObjectAction(StrEnum):
 
 @dataclass(frozen=True)
 class PlannedObject:
-    """One object in a restore plan.
+    """An object in a restore plan.
 
-    `stored` is sent to the API server after its owner references are adjusted. `required_approval` is the `--allow`
-    value that the user must specify first, if any.
+    `stored` is sent to the API server after its owner references are updated. `required_approval` is the `--allow`
+    value needed to restore the object, if any.
     """
 
     stored: StoredObject
@@ -187,9 +187,8 @@ class DryRunResult:
 class ObjectRestoreReport:
     """The plan and results of an object restore.
 
-    For each namespace or CRD, identified as KIND/NAME, `missing_contents` records the objects that belong to it but are
-    still missing because they were not selected. `repeated_flags` contains the source and credential options to include
-    in suggested commands.
+    `missing_contents` maps each namespace or CRD (as KIND/NAME) to its missing objects that were not selected for the
+    restore. `repeated_flags` contains the source and credential options to include in suggested commands.
     """
 
     source_label: str

@@ -1,7 +1,7 @@
 """Prepares stored objects for create and replace requests to the API server.
 
-The API server sets the UID, timestamps and status of a new object. This module removes the remaining fields that the
-server would reject or that would cause a controller to delete the object again.
+Fields are removed if the server would reject them or if they would cause a controller to delete the restored object.
+The server itself sets a new object's UID, timestamps and status.
 """
 
 from __future__ import annotations
@@ -195,9 +195,8 @@ def is_ip_family_error(message: str) -> bool:
 def is_address_error(message: str) -> bool:
     """Return whether an API error means that a Service's IP or port is already allocated or out of range.
 
-    The function checks the error message because the HTTP status varies. The status is normally 422, but it is 500 if
-    the problem is a health check port. This behavior was observed on Kubernetes 1.20. The corresponding code in 1.37 is
-    in service/storage/alloc.go.
+    This matches on the error message because the HTTP status varies. It is normally 422, but 500 for a health check
+    port (observed on Kubernetes 1.20; for 1.37, see service/storage/alloc.go).
     """
     return is_ip_family_error(message) or _ADDRESS_ERROR.search(message) is not None
 

@@ -74,7 +74,7 @@ _DEVICE = {**{number: number + 1 for number in range(1, 13)}, 14: 14}
 
 @dataclass(frozen=True, slots=True)
 class ApiResource:
-    """One version of a resource type that the API server serves."""
+    """A resource type at a specific API version."""
 
     group: str
     version: str

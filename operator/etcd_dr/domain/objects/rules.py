@@ -83,7 +83,7 @@ class RestoreApproval(StrEnum):
 
 
 def reason_to_skip(obj: StoredObject, *, has_selector: Callable[[str, str], bool]) -> str:
-    """Return the reason why the object should not be restored, or an empty string if it should be.
+    """Return the reason to skip the object during a restore, or an empty string if there is none.
 
     `has_selector` takes a Service's namespace and name, and returns whether that Service has a pod selector.
     """
@@ -130,8 +130,8 @@ def creation_stage(obj: StoredObject) -> int:
 def sort_for_creation(objects: Iterable[StoredObject]) -> list[StoredObject]:
     """Return the objects in the order in which they should be created.
 
-    Objects are sorted by resource type, and an owner normally comes before its dependents. However, an object that its
-    owner will adopt comes before that owner.
+    Objects are sorted by resource type. Owners precede their dependents, except for dependents that must already exist
+    to be adopted.
     """
     staged = sorted(objects, key=lambda item: (creation_stage(item), item.identity))
     by_uid = {item.uid: item for item in staged if item.uid}

@@ -78,7 +78,7 @@ _VERSION = re.compile(r"^v\d+((alpha|beta)\d+)?(\.|$)")
 class ObjectSelector:
     """Criteria for selecting objects. An empty field matches everything.
 
-    `kinds` accepts the same spellings as kubectl, and `names` contains (kind, name) pairs.
+    `kinds` accepts kubectl resource type names, and `names` contains (kind, name) pairs.
     """
 
     namespaces: tuple[str, ...] = ()
@@ -97,9 +97,9 @@ class ObjectSelector:
 
     @property
     def key_substrings(self) -> tuple[bytes, ...]:
-        """Substrings for filtering etcd keys before their values are decoded.
+        """Non-empty substrings for filtering etcd keys before their values are decoded.
 
-        The key of every matching object contains at least one of these substrings. None of them is empty.
+        An object can match only if its key contains at least one of them.
         """
         if not self.names:
             return tuple(namespace.encode() for namespace in self.namespaces) or (b"/",)

@@ -214,8 +214,7 @@ def group_of(api_version: str) -> str:
 def read_object(key: bytes, value: bytes, *, revision: int = 0, keys: ClusterKeys = ANY_PREFIX) -> StoredObject | None:
     """Decode an etcd value as a Kubernetes object.
 
-    Returns None if the value is corrupt, is not a Kubernetes object, or does not belong to the cluster that `keys`
-    describes.
+    Returns None if the value is corrupt, is not a Kubernetes object, or is outside the cluster's keyspace.
     """
     parsed_key = keys.parse_key(key)
     if parsed_key is None:
@@ -258,10 +257,10 @@ def may_be_terminating(value: bytes) -> bool:
 
 
 def is_cluster_marker(key: bytes, value: bytes) -> bool:
-    """Return whether the value could be a Namespace, which indicates that a cluster uses the key's prefix.
+    """Return whether the value may be a Namespace, which identifies a Kubernetes cluster's key prefix.
 
-    The value must be checked because a custom resource can have a key that looks like the key of a Namespace.
-    Unreadable and encrypted values are assumed to be Namespaces.
+    The key alone is not enough, because custom resources can have similar keys. Unreadable and encrypted values are
+    assumed to be Namespaces.
     """
     obj = read_object(key, value)
     return obj is None or bool(obj.encrypted) or obj.builtin_kind == "Namespace"

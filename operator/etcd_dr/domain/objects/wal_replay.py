@@ -103,7 +103,7 @@ class KeyStates:
                 self._keys_by_lease[state.lease].add(key)
 
     def would_write(self, step: WalOperation) -> bool | None:
-        """Return whether a request would change any key, or None if the known state is insufficient to decide."""
+        """Return whether a request would change any key, or None if this cannot be determined."""
         if isinstance(step, WalPut):
             return self._would_put(step)
         if isinstance(step, WalDelete | WalLeaseRevoke):
@@ -163,7 +163,7 @@ class KeyStates:
         return bool(_COMPARISONS[CompareResult(relation)](actual, number))
 
     def apply(self, step: WalOperation, revision: int) -> list[KeyChange]:
-        """Apply a request that is known to have created `revision`, and return the resulting key changes."""
+        """Apply a request at the given revision and return the resulting key changes."""
         operations = self._executed_operations(step)
         if len(operations) == 1 and isinstance(operations[0], WalPut):
             return [self._write(operations[0], revision)]
@@ -261,7 +261,7 @@ class KeyStates:
 
     @contextmanager
     def transaction(self) -> Iterator[ReplayTransaction]:
-        """Open a transaction on the key states, for use in a `with` statement.
+        """Return a context manager for atomic updates to the replay state.
 
         All changes made in the block are rolled back unless the caller sets `should_commit` on the yielded object.
         """
@@ -323,10 +323,10 @@ def _any_or_unknown(results: Iterable[bool | None]) -> bool | None:
 
 @dataclass(slots=True)
 class WalReplayResult:
-    """The ordered key changes from a WAL replay, with the revisions before and after them.
+    """The ordered key changes from a WAL replay, with the start and end revisions.
 
     `is_exact` is true if the revision numbers are known to match etcd's. `undecided` counts the put requests whose
-    result could not be determined.
+    outcome is unknown.
     """
 
     changes: list[KeyChange] = field(default_factory=list)
@@ -410,7 +410,7 @@ def _any_certain(replay: WalReplayResult) -> bool:
 def _initial_alarms(steps: Sequence[WalOperation]) -> list[WalAlarm]:
     """Return the alarms that were already active at the start of the WAL.
 
-    An alarm is considered active at the start if the first WAL entry that refers to it disarms it.
+    If an alarm's first WAL entry is a disarm request, the alarm is assumed to have been active.
     """
     first: dict[tuple[int, int], WalAlarm] = {}
     for step in steps:
@@ -424,11 +424,10 @@ def _may_write(step: WalOperation) -> bool:
 
 
 class _RevisionInference:
-    """Infers the results of WAL requests from the conditions of later transactions.
+    """Infers the outcomes of WAL requests from the compare clauses of later transactions.
 
-    Requests are identified by their index. `anchors` maps each put request to the revision that it created.
-    `observed_by` maps each put request to the transaction whose condition revealed that revision. `rejected` contains
-    the requests that are known to have failed.
+    Requests are identified by index. `anchors` maps each put to its inferred revision, and `observed_by` maps it to the
+    transaction used to infer that revision. `rejected` contains the requests that are known to have failed.
     """
 
     def __init__(self, steps: Sequence[WalOperation]) -> None:
@@ -514,7 +513,7 @@ class _RevisionInference:
 
 
 def _puts(step: WalOperation) -> list[WalPut]:
-    """Return the puts in a request. For a transaction, only the success branch is considered."""
+    """Return a request's put operations. For a transaction, only the success branch is used."""
     return [
         operation for operation in (step.then if isinstance(step, WalTxn) else (step,)) if isinstance(operation, WalPut)
     ]
@@ -601,11 +600,10 @@ class _WalReplayer:
     result: WalReplayResult = field(default_factory=WalReplayResult)
 
     def replay_prefix(self, last: int, *, before: int | None) -> int:
-        """Replay the requests that precede the first known revision, and return the WAL's starting revision.
+        """Replay the requests before the first known revision, and return the WAL's starting revision.
 
-        The starting revision is calculated by subtracting the number of writes from the first known revision. It is not
-        known how many of these requests were rejected, so each request with an uncertain result is assumed to have
-        created one revision.
+        The starting revision is the first known revision minus the number of writes. A request with an unknown outcome
+        counts as one write.
         """
         results = self.predict(range(last), after=None)
         start_revision = (
@@ -628,10 +626,10 @@ class _WalReplayer:
         self.apply(first, results, after=after)
 
     def try_replay_all(self, *, after: int, before: int | None) -> bool:
-        """Try to replay all requests using only the known state of the keys, and return True on success.
+        """Try to replay all requests against the known key states, and return True on success.
 
-        If the result of any request is unknown, or if the final revision differs from the expected revision `before`,
-        all changes are rolled back and False is returned.
+        Rolls back all changes and returns False if a request's outcome cannot be determined or the replay does not end
+        at revision `before`.
         """
         changes: list[KeyChange] = []
         revision = after
@@ -689,9 +687,9 @@ class _WalReplayer:
 
 
 def _resolve_by_count(results: list[bool | None], expected_writes: int | None) -> list[bool | None]:
-    """Fill in the unknown request results by using the expected number of writes.
+    """Infer unknown request outcomes from the expected write count.
 
-    This is possible only if that number shows that the undecided requests either all succeeded or all failed.
+    This works only if the count implies that they all succeeded or all failed.
     """
     certain = results.count(True)
     uncertain = results.count(None)

@@ -1,1 +1,1 @@
-"""Rules of the operator: leader election, custom resource requests and notifications."""
+"""Operator logic for leader election, custom resource requests and notifications."""

@@ -103,7 +103,7 @@ class LeaderStatus(BaseModel):
     recording: RecordedProgress | None = None
 
     def encode(self) -> str:
-        """Return the status as JSON of bounded size."""
+        """Encode the status as size-limited JSON."""
         failure = self.last_failure
         if failure is not None:
             failure = Failure(

@@ -1,11 +1,10 @@
-"""Pure rules for leader election and for balancing leases across replicas.
+"""Pure functions for leader election and for balancing leases across replicas.
 
-- Clocks of different machines are never compared. A lease expires when this process has observed the same heartbeat for
-  the full lease duration on its own monotonic clock. A new replica therefore waits that long before it takes over a
-  lease.
-- The holder stops leading `renew_deadline_seconds` after it *started* its last successful write, even if the API never
-  responds again. Other replicas start counting later, when they observe the write, and wait longer. The difference
-  between the two durations is the margin for clock drift and slow requests.
+- Clocks of different machines are never compared. A lease expires when its heartbeat has not changed for the full lease
+  duration, measured on the local monotonic clock. A new replica therefore waits that long before it takes over a lease.
+- The leader steps down `renew_deadline_seconds` after the *start* of its last successful renewal, even if the API never
+  responds again. Other replicas wait for the longer lease duration, starting when they observe the renewal. The
+  difference is the margin for clock drift and slow requests.
 - `transitions` increases with every term and serves as the fencing token.
 
 The terminology comes from coordination.k8s.io/v1, and the timing rules from client-go (tools/leaderelection). Unlike in
@@ -84,10 +83,9 @@ class Candidacy:
     renewed_at: float | None = None
 
     def observe(self, record: LeaseRecord | None, *, at: float) -> Candidacy:
-        """Return a copy of this candidacy, updated with the lease record that was just read.
+        """Return the election state updated with the latest lease record.
 
-        `record` is None if the lease does not exist. If this replica no longer holds the lease, its term as leader
-        ends.
+        `record` is None if the lease does not exist. If this replica has lost the lease, it stops being the leader.
         """
         heartbeats = {lease.heartbeat if lease is not None else None for lease in (record, self.record)}
         is_same_heartbeat = self.observed_at is not None and len(heartbeats) == 1
@@ -143,7 +141,7 @@ class Candidacy:
         )
 
     def release(self, wall_time: datetime) -> LeaseRecord:
-        """Return the record to write in order to release the lease.
+        """Return an updated record that releases the lease.
 
         Any handover request is preserved, so that the requesting replica can acquire the lease first.
         """
@@ -159,9 +157,9 @@ class Candidacy:
 
 @dataclass(frozen=True, slots=True)
 class LeaseDistribution:
-    """The number of leases that each known replica holds.
+    """The number of leases held by each replica.
 
-    A replica that holds no leases is known only after it requests a handover.
+    A replica with no leases is included only after it has requested a lease handover.
     """
 
     me: str

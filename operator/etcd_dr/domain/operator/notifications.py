@@ -4,9 +4,9 @@ A *condition* is a health finding of severity `warning` or higher, or a problem 
 snapshot runs, damaged older snapshots, or a failed drill or recovery. docs/how-to/send-notifications.md lists the
 condition codes. Conditions never contain secrets.
 
-A receiver is first notified after a condition has been active for the `settle` period. A condition that clears sooner
-is never reported. The receiver is notified again after every `repeat` interval, as soon as the severity increases, and
-after the condition has been absent for the `settle` period. Simultaneous updates are combined into one message.
+A condition is reported only after it has been active for the `settle` period. Reminders follow at the `repeat`
+interval, and an increase in severity is reported immediately. The condition is reported as resolved once it has been
+inactive for the `settle` period. Simultaneous updates are combined into one message.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class ConditionChange(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NotificationItem:
-    """A condition in a notification, with the time when it was first observed."""
+    """A finding to include in a notification, and when it was first seen."""
 
     change: ConditionChange
     condition: Finding
@@ -119,9 +119,8 @@ def collect_conditions(
 ) -> tuple[Finding, ...]:
     """Return a cluster's active alert conditions without duplicates, most severe first.
 
-    `failures` is the number of consecutive scheduled snapshots that failed. Set `is_catching_up` while the first
-    snapshot after downtime is pending. It suppresses the findings about snapshot age and the RPO, which that snapshot
-    will resolve.
+    `failures` counts consecutive failures of scheduled snapshots. Set `is_catching_up` to suppress snapshot age and RPO
+    alerts after downtime, because the pending snapshot will resolve them.
     """
     conditions = [
         finding
@@ -156,7 +155,7 @@ def runbook_page(code: str) -> str:
 
 
 def _find_store_conditions(catalog: Catalog) -> Iterator[Finding]:
-    """Yield conditions for damaged snapshots and a failed drill.
+    """Yield alerts for damaged snapshots and drill failures.
 
     The latest snapshot is not checked for damage, because the health check already covers it.
     """

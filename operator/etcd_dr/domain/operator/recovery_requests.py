@@ -1,13 +1,13 @@
-"""The state machine of an EtcdRecovery resource, and the functions that build its status.
+"""The state machine and status builders for EtcdRecovery resources.
 
-- The operator assesses and plans automatically. Every other action requires the user to set `hold`, `approved`, `retry`
-  or `abort` in the spec.
-- `approved` and `retry` take effect only if they change after the plan or failure that they refer to. The status
-  records their earlier values in `observed_spec`, so a resource that is created with these fields set cannot start or
-  resume a recovery.
+- The operator assesses the cluster and plans a recovery automatically. All other actions require the user to set
+  `hold`, `approved`, `retry` or `abort` in the spec.
+- `approved` takes effect only if it changes after planning, and `retry` only if it changes after a failure. The status
+  records their previous values in `observed_spec`, so creating a resource with these fields set cannot start or resume
+  a recovery.
 - An interrupted recovery resumes automatically. A recovery that failed or needs a manual step stays paused, with its
   scheduling gates in place.
-- The journal is the source of truth for progress. The status only reflects it.
+- The journal, not the status, is the source of truth for progress.
 - `etcd-dr recover` commands in hints are replaced with the equivalent `kubectl patch` commands.
 """
 
@@ -87,9 +87,9 @@ def details_of(request: RequestResource) -> RecoveryResourceDetails:
 
 
 def next_recovery_action(request: RequestResource) -> RecoveryRequestAction:
-    """Return the next action for a recovery request that is not currently being processed.
+    """Return the next action for an idle recovery request.
 
-    If the request's spec is malformed, its values are ignored.
+    A malformed spec is ignored.
     """
     spec = spec_of(request)
     details = details_of(request)
@@ -138,9 +138,9 @@ def _next_approval_action(request: RequestResource) -> RecoveryRequestAction:
 
 
 def outdated_plan_reason(request: RequestResource, plan: Plan | None, *, now: datetime) -> str:
-    """Return the reason why an approved plan can no longer be started, or an empty string.
+    """Return the reason an approved plan is outdated, or an empty string if it is still valid.
 
-    This function does not check the cluster's state, which is verified when the recovery starts.
+    The cluster's state is checked separately, when the recovery starts.
     """
     spec = spec_of(request)
     observed = details_of(request).observed_spec
@@ -326,7 +326,7 @@ def stopped_status(request: RequestResource, details: RecoveryResourceDetails, f
 def unsupported_platform_status(cluster: str, *, at: datetime) -> RequestStatus:
     """Return the status for a recovery request that is rejected because the platform is not supported.
 
-    The operator needs the Kubernetes API, which on such a platform may depend on the etcd cluster being recovered.
+    On these platforms, the Kubernetes API that the operator needs may depend on the etcd cluster being recovered.
     """
     message = (
         f"the etcd-dr operator cannot recover cluster {cluster}, because control_plane.platform is not set to pods. "

@@ -1,13 +1,12 @@
 """Custom resources that request a snapshot, drill or recovery, and the rules for processing them.
 
-- A request runs at most once. A process claims it by writing its own name to the status, on the condition that the
-  resource has not changed since it was read.
+- A request runs at most once. A process claims it by writing its own name to the status, using optimistic concurrency.
 - A snapshot request has the conditions Accepted, Stored and Proven. A drill request has Accepted and Passed. Both also
   have Failed, to support `kubectl wait --for=condition=Failed`.
 - Recoveries have their own rules in domain/operator/recovery_requests.py.
 - A *record* is an EtcdSnapshot that only mirrors a stored snapshot. The operator maintains records for the latest
   snapshots, recreates missing records and deletes obsolete ones.
-- A requested snapshot gets no record while its request exists. Instead, the request's status is updated when the
+- No record is created for a snapshot whose request still exists. Instead, the request's status is updated when the
   snapshot is verified, pinned or found to be damaged.
 """
 
@@ -197,9 +196,9 @@ class RequestAction(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RequestDecision:
-    """The action to take for a request, with the reason if the request is rejected.
+    """The action to take for a request, and the rejection reason, if any.
 
-    The action `SETTLE` determines the outcome of a request that another process claimed but did not finish.
+    `SETTLE` resolves a request that another process started but did not finish.
     """
 
     action: RequestAction
@@ -249,7 +248,7 @@ def request_expiry(request: RequestResource, *, ttl: timedelta) -> datetime | No
 
 @dataclass(frozen=True, slots=True)
 class RecordChanges:
-    """The records to write (newest first), the records to delete, and the requests whose status is outdated."""
+    """The snapshot resources to write (newest first) or delete, and the requests that need a status update."""
 
     to_put: tuple[Snapshot, ...] = ()
     to_delete: tuple[RequestResource, ...] = ()
@@ -306,7 +305,7 @@ def running_status(*, claimed_by: str, at: datetime) -> RequestStatus:
 
 
 def released_status(*, message: str) -> RequestStatus:
-    """Return the status that releases a claimed request so that another process can retry it."""
+    """Return a status that marks a request as unclaimed so that another process can retry it."""
     return RequestStatus(
         RequestPhase.PENDING, (RequestCondition("Accepted", holds=None, reason="OperatorStopped", message=message),)
     )
@@ -481,5 +480,5 @@ def _final_status(
 
 
 def _truncate_to_seconds(timestamp: datetime) -> datetime:
-    """Truncate a timestamp to the precision of the Kubernetes API, so that it equals the value that is read back."""
+    """Truncate a timestamp to seconds, so that it survives a round trip through the Kubernetes API."""
     return timestamp.astimezone(UTC).replace(microsecond=0)

@@ -38,8 +38,8 @@ RECREATE_KIT_HINT = hint("Create the kit again:", ShellCommand("etcd-dr kit crea
 class KitResult(StrEnum):
     """The outcome of a kit check.
 
-    `FAILED` means that a recovery could not start. `WARNING` means that it could, but a problem needs attention.
-    `SKIPPED` means that the check does not apply or an earlier result prevented it from running.
+    `FAILED` indicates a problem that would block a recovery. `WARNING` indicates a non-blocking problem. `SKIPPED`
+    means that the check does not apply or could not run because of an earlier check's result.
     """
 
     PASSED = "passed"

@@ -1,14 +1,14 @@
 """Evaluates the recovery point objective (RPO) and the recovery time objective (RTO).
 
-The potential data loss is the time since the newest verified snapshot was taken. If a change log extends a verified
-snapshot, the loss is measured from the end of that log instead. The RPO is reported as at risk if the loss is expected
-to exceed it before the next snapshot is verified. If snapshots are failing or are not scheduled, the RPO is also at
-risk once the loss reaches the fraction `AT_RISK_SHARE` of the objective.
+Potential data loss is the age of the newest verified snapshot. If a change log continues from a verified snapshot, the
+loss is measured from the end of that log instead. The RPO is at risk if it is likely to be exceeded before the next
+snapshot is verified. If snapshots are failing or are not scheduled, it is also at risk once the loss reaches
+`AT_RISK_SHARE` times the RPO.
 
 The expected recovery time is the duration of the newest successful drill, adjusted for database growth. If the drill
-used a local copy of the snapshot, the download time is estimated from typical rates. If there has been no drill, the
-entire time is estimated, and the RTO is never reported as met. The recovery time covers restoring and starting one
-member on the machine that ran the drill. It excludes human response time and work on the nodes.
+used a local copy of the snapshot, the download time is estimated from typical transfer rates. If no drill has run, the
+total is an estimate, and the RTO is never reported as met. The recovery time covers restoring and starting one member
+on the machine that ran the drill. It excludes human response time and steps performed on the nodes.
 """
 
 from __future__ import annotations
@@ -388,9 +388,9 @@ def _estimate_download_seconds(snapshot: Snapshot) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Objectives:
-    """The configured RPO and RTO. An objective that is not configured is None.
+    """The configured RPO and RTO. Unset objectives are None.
 
-    `rpo_share` is the fraction of the time within `window` during which the RPO should be met.
+    `rpo_share` is the target RPO compliance ratio, measured over `window`.
     """
 
     rpo: timedelta | None = None

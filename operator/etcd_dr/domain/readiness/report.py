@@ -1,13 +1,12 @@
 """The data and summary text of a cluster's monthly backup report.
 
-`domain/readiness/report_rules.py` computes the report, and docs/reference/json-output.md#report describes its JSON
-format.
+`domain/readiness/report_rules.py` computes the report. For the JSON format, see docs/reference/json-output.md#report.
 
-The report distinguishes missing backups from missing evidence. If a snapshot has no trusted signature, has vanished or
-was deleted without a record, the affected period is reported as unknown and does not count as an RPO breach.
+If a snapshot has no trusted signature, has vanished or was deleted without a record, backup coverage cannot be
+confirmed. The affected period is reported as unknown, not as an RPO breach.
 
-Snapshots and drills are counted in the month in which they took place. However, the report shows the verification
-status that they have when it is generated. This module does not escape text that comes from the store.
+Snapshots and drills count toward the month in which they occurred, but are shown with their current verification
+status. This module does not escape text from the store.
 """
 
 from __future__ import annotations
@@ -106,8 +105,8 @@ class Month:
     def parse(cls, text: str, *, now: datetime, time_zone: str) -> Month:
         """Parse a month such as `2026-12`, `12/2026`, `december` or `Dec 2026`.
 
-        A name without a year refers to the most recent such month, including the current one. Raises ValueError if the
-        text is invalid or the month is in the future.
+        If the year is omitted, the most recent occurrence is used, which may be the current month. Raises ValueError
+        for invalid input or a future month.
         """
         stripped = text.strip()
         current = cls.of(now, time_zone)
@@ -186,9 +185,9 @@ class ReportVerdict(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportSettings:
-    """The settings that a month is evaluated against.
+    """The settings for a monthly report.
 
-    If no RPO is configured, a snapshot age above `max_snapshot_age` counts as a gap in coverage.
+    If no RPO is configured, `max_snapshot_age` is the threshold for gaps in backup coverage.
     """
 
     objectives: Objectives = field(default_factory=Objectives)
@@ -207,11 +206,10 @@ class ReportSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MonthFacts:
-    """The data read from the store for one month, including the periods just before and after that month.
+    """The store data for a monthly report, including the periods just before and after the month.
 
-    `drills` includes drills that a later drill has superseded. `retained_times` contains the timestamps of all
-    snapshots that are still in the store. `monitored_since` is when the cluster took ownership of its prefix in the
-    store.
+    `drills` includes superseded drills. `retained_times` contains the timestamps of all snapshots that are still in the
+    store. `monitored_since` is when the cluster claimed its store prefix.
     """
 
     month: Month
@@ -254,7 +252,7 @@ class DailySnapshotCount:
 
 @dataclass(frozen=True, slots=True, order=True)
 class RemovalCount:
-    """The number of snapshots deleted for one reason. `by` is `retention` or the user who deleted them."""
+    """The number of snapshots deleted for a given reason. `by` is either `retention` or a user name."""
 
     by: str
     reason: str
@@ -307,7 +305,7 @@ class MonthlyReport:
 
     @property
     def since(self) -> datetime | None:
-        """The start of the reported period, which is later than the start of the month for a new cluster."""
+        """The start of the reporting period. For a new cluster, this can be mid-month."""
         return self.history.since if self.history is not None else None
 
     @property

@@ -1,8 +1,7 @@
 """Computes a monthly report from the snapshots, deletion records and verification results in a store.
 
-If no RPO is configured, a gap in coverage starts when the newest snapshot is old enough for `etcd-dr health` to warn
-about it. An untrusted deletion record is never accepted as evidence that a snapshot existed, because anyone with write
-access to the store could have forged the record.
+If no RPO is configured, coverage gaps are measured against the snapshot age at which `etcd-dr health` warns. Untrusted
+deletion records do not prove that a snapshot existed, because anyone with write access to the store could forge them.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ _SNAPSHOT_ID = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{12}")
 
 @dataclass(frozen=True, slots=True)
 class _ReportedSnapshot:
-    """A snapshot that is either still in the store or known from its deletion record."""
+    """An existing snapshot, or a deleted snapshot that has a removal record."""
 
     snapshot_id: str
     point: SnapshotTiming
@@ -168,10 +167,9 @@ def build_monthly_report(facts: MonthFacts, settings: ReportSettings) -> Monthly
 
 
 def _change_log_coverage(facts: MonthFacts, settings: ReportSettings) -> ChangeLogStatus | None:
-    """Return the status of the change log, including the periods that it covered.
+    """Return the change log's status and coverage, or None if no changes were recorded.
 
-    The periods are derived from the log itself and from the snapshots that were compared with it, including snapshots
-    that have since been deleted. Returns None if no changes were recorded.
+    Coverage is derived from the log and from any snapshots checked against it, including deleted snapshots.
     """
     changes = change_log_status(facts.changes, facts.catalog, settings.changes, observed_at=facts.now, now=facts.now)
     existing = [compared_snapshot(entry) for entry in facts.catalog.snapshots if entry.is_verified]
@@ -189,9 +187,9 @@ def _change_log_coverage(facts: MonthFacts, settings: ReportSettings) -> ChangeL
 
 
 def _all_snapshots(facts: MonthFacts) -> list[_ReportedSnapshot]:
-    """Return both the existing and the deleted snapshots.
+    """Return all snapshots, including deleted ones.
 
-    If a snapshot has a deletion record but is still in the store, it is listed once, as an existing snapshot.
+    A snapshot that has a deletion record but is still in the store is listed once, and is not marked as deleted.
     """
     existing = {str(snapshot.id): _ReportedSnapshot.from_snapshot(snapshot) for snapshot in facts.catalog.snapshots}
     deleted = {
@@ -201,9 +199,9 @@ def _all_snapshots(facts: MonthFacts) -> list[_ReportedSnapshot]:
 
 
 def _uncertain_points(facts: MonthFacts) -> list[SnapshotTiming]:
-    """Return the timestamps of snapshots that are untrusted, missing or unreadable.
+    """Return the timestamps of untrusted, missing or unreadable snapshots.
 
-    It is unknown whether these snapshots could have been restored at the time.
+    These snapshots may or may not have been restorable.
     """
     timestamps = [_taken_at(entry.snapshot_id) for entry in facts.catalog.vanished]
     timestamps += [_taken_at(entry.name) for entry in facts.catalog.unreadable]

@@ -31,7 +31,7 @@ _MIN_TIME = datetime.min.replace(tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True, order=True)
 class SnapshotTiming:
-    """The times at which a snapshot captured its data (`taken_at`) and became restorable (`finished_at`)."""
+    """Records when a snapshot was taken (`taken_at`) and when it became restorable (`finished_at`)."""
 
     finished_at: datetime
     taken_at: datetime
@@ -43,11 +43,11 @@ class SnapshotTiming:
 
 @dataclass(frozen=True, slots=True)
 class RpoEvidence:
-    """The backup history from which RPO compliance is computed.
+    """The backup history used to compute RPO compliance.
 
-    The history should extend beyond the evaluated window, so that gaps that cross the window's boundaries can be
-    measured. `points` describes the verified snapshots, and `uncertain_points` describes snapshots of unknown validity.
-    `retained_times` is used to infer which snapshots the retention policy may have deleted.
+    The history should extend beyond the reporting window, so that gaps at either end can be measured in full. `points`
+    describes the verified snapshots, and `uncertain_points` describes snapshots of unknown validity. `retained_times`
+    is used to infer which snapshots may have been pruned.
     """
 
     points: Sequence[SnapshotTiming]
@@ -90,8 +90,8 @@ class RpoGap:
 class RpoHistory:
     """RPO compliance from `since` to `until`.
 
-    `target_share` is the fraction of `window` in which the RPO should be met. `worst` is the largest confirmed
-    potential data loss. `gaps` is in chronological order.
+    `target_share` is the compliance target, as a fraction of `window`. `worst` is the maximum observed data loss
+    exposure. `gaps` is in chronological order.
     """
 
     target_share: float
@@ -121,10 +121,10 @@ class RpoHistory:
 
     @property
     def allowed(self) -> timedelta:
-        """The error budget, which is the total time for which the RPO may be missed in one window.
+        """The error budget: the total duration of RPO violations allowed per window.
 
-        The budget is based on the full window. If it were based on the time observed so far, a new installation would
-        exhaust it in the first minute.
+        The budget is based on the full window, not the elapsed time. Otherwise, a new installation would exhaust it in
+        the first minute.
         """
         return (1.0 - self.target_share) * self.window
 
@@ -209,10 +209,10 @@ def _merge_adjacent(gaps: Iterable[RpoGap]) -> Iterator[RpoGap]:
 
 @dataclass(frozen=True, slots=True)
 class _CoverageSpan:
-    """A period during which the newest available restore point was the one at `taken_at`.
+    """A period during which `taken_at` was the latest recoverable point in time.
 
-    `next_taken_at` is the time of the next snapshot, if there is one. If changes were being recorded, `lag` is the
-    maximum potential data loss during the period.
+    `next_taken_at` is the time of the next snapshot, if any. If changes were being recorded, `lag` is the maximum
+    potential data loss during the period.
     """
 
     start: datetime
@@ -240,7 +240,7 @@ def _spans_between_snapshots(
 def _split_by_change_log(
     spans: Iterable[_CoverageSpan], points: Sequence[SnapshotTiming], changes: ChangeLogStatus | None
 ) -> Iterator[_CoverageSpan]:
-    """Split the coverage spans at the times when change log recording started or stopped.
+    """Split the coverage spans wherever change log recording started or stopped.
 
     Recorded changes can be restored once their base snapshot is complete. After recording stops, the end of the log
     serves as a restore point.
@@ -269,16 +269,15 @@ def _split_by_change_log(
 
 @dataclass(frozen=True, slots=True)
 class _GapClassifier:
-    """Distinguishes RPO breaches from periods that a deleted or untrusted snapshot may have covered.
+    """Distinguishes RPO breaches from gaps that may be due to deleted or untrusted snapshots.
 
-    Every snapshot taken since `complete_from` is known, because it was retained or its deletion was recorded.
+    The snapshot history is complete from `complete_from` onward, including deleted snapshots.
 
-    `buckets` describes the hourly and daily retention rules. Each entry contains the start of the oldest retained hour
-    or day, and a function that rounds a timestamp down to the hour or day. These rules keep the newest snapshot of each
-    hour or day. Any snapshot deleted between two retained snapshots must therefore be from the same hour or day as the
-    later of the two.
+    For each hourly or daily retention rule, `buckets` holds the start of the oldest retained period and a function that
+    truncates a timestamp to its period. These rules keep the newest snapshot per period, so a deleted snapshot must be
+    from the same period as the next retained snapshot.
 
-    `expired_log` is the period for which changes were recorded but have since been pruned.
+    `expired_log` is the time range that was pruned from the change log.
     """
 
     objective: timedelta

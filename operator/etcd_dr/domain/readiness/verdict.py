@@ -1,11 +1,10 @@
-"""Determines whether a cluster could be recovered right now, and explains why.
+"""Determines whether a cluster is currently recoverable, and gives the reasons.
 
 The verdict is based on the newest verified snapshot and its change log. It does not consider recovery from surviving
-members. Some prerequisites, such as access to the private key, cannot be confirmed from the store. They are reported to
-the user until they have been tested.
+members. Prerequisites that cannot be confirmed from the store, such as access to the private key, are reported as
+unverified until they are tested.
 
-Reasons of equal severity are displayed in the order in which their rules are defined, so the most basic checks come
-first.
+Reasons of equal severity are displayed in rule order, with the most basic checks first.
 """
 
 from __future__ import annotations
@@ -69,11 +68,11 @@ _MASS_DELETION_PERCENT = 50.0
 
 @dataclass(frozen=True, slots=True)
 class ReadinessSettings:
-    """The configuration that a cluster's readiness is evaluated against.
+    """Settings for evaluating a cluster's readiness.
 
-    `thresholds` are expressed as multiples of the schedule interval. Data read from the store is considered stale after
-    `reading_max_age`. `mass_deletion_hold` is how long a mass deletion continues to be reported. `is_external` is true
-    if another tool takes the snapshots.
+    `thresholds` are multiples of the schedule interval. Data read from the store becomes stale after `reading_max_age`.
+    `mass_deletion_hold` is how long to keep reporting a mass deletion. `is_external` is true if another tool takes the
+    snapshots.
     """
 
     platform: str = "etcd"
@@ -132,10 +131,9 @@ class ReadinessFacts:
 
 
 class ReadinessSeverity(StrEnum):
-    """The effect of a reason on the verdict, in ascending order. Use `rank` to compare values.
+    """How an issue affects the readiness verdict, least severe first. Compare values by `rank`.
 
-    `NOTE` has no effect. `WARNING` makes the verdict `yes-but`, `UNKNOWN` makes it `unknown`, and `BLOCKER` makes it
-    `no`.
+    `NOTE` has no effect. `WARNING` results in `yes-but`, `UNKNOWN` in `unknown`, and `BLOCKER` in `no`.
     """
 
     NOTE = "note"
@@ -278,11 +276,10 @@ def _check_newest_snapshot(facts: ReadinessFacts, source: Snapshot) -> Iterator[
 
 @_rule
 def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    """Report a mass deletion that the operator detected or that on-demand snapshots reveal.
+    """Report a mass deletion detected by the operator or found in on-demand snapshots.
 
-    On-demand snapshots are checked for a large drop in the key count. Scheduled snapshots are not, because the operator
-    already monitors the key count between them. The operator can also distinguish a sudden deletion from a gradual
-    decline, such as the cleanup of batch jobs.
+    Only on-demand snapshots are checked for a large drop in the key count. Between scheduled snapshots, the operator
+    monitors the count and can distinguish a sudden deletion from a gradual decline, such as batch job cleanup.
     """
     deletion = find_unacknowledged_deletion(
         facts.catalog_or_empty, hold=facts.settings.mass_deletion_hold, now=facts.now
@@ -425,10 +422,10 @@ def _check_drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readines
 
 @_snapshot_rule
 def _check_key_tested(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
-    """Warn if there is no evidence that a private key for the `source` snapshot is available.
+    """Warn unless a private key for the `source` snapshot is known to be available.
 
-    A successful decryption of another snapshot counts as evidence if every recipient of that snapshot is also a
-    recipient of `source`.
+    Successfully decrypting another snapshot is sufficient if its encryption recipients are a subset of the recipients
+    of `source`.
     """
     keys = recipients_of(source.manifest.stages)
     recovered = facts.catalog_or_empty.recovered
@@ -522,10 +519,10 @@ def _check_companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[
 def _server_token_reason(
     server: DistributionServer, companions: CompanionsFacts | None, *, is_external: bool
 ) -> ReadinessReason:
-    """Return a readiness reason stating that a restore requires the k3s or RKE2 server token.
+    """Report that a restore requires the k3s or RKE2 server token.
 
-    These distributions use the token to encrypt their stored certificates. For external backups, the reason is only
-    informational, because a separate check tests the token against the backup files.
+    These distributions use the token to encrypt their stored certificates. For external backups, the message is only
+    informational, because a separate check validates the token against the backup files.
     """
     code = "restore.server_token"
     file = server.token_file
@@ -616,7 +613,7 @@ def _check_signatures(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 
 class ReadinessVerdict(StrEnum):
-    """The readiness verdict. The members must be in the same order as the corresponding `ReadinessSeverity` members.
+    """The readiness verdict. Keep the values in the same order as in `ReadinessSeverity`.
 
     `UNKNOWN` means that the store cannot currently be read, so its last known state is reported.
     """
@@ -663,10 +660,10 @@ class RecoveryTimeEstimate:
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """The readiness verdict for a cluster, with its reasons in descending order of severity.
+    """A cluster's readiness verdict and the reasons for it, most severe first.
 
-    `as_of` is when the store was last read, or None if it never was. `source` is the snapshot that a recovery would
-    restore. If there is no such snapshot, `rpo`, `rto` and `estimate` are also None.
+    `as_of` is when the store was last read, or None if it has not been read. `source` is the snapshot that a recovery
+    would restore. If `source` is None, so are `rpo`, `rto` and `estimate`.
     """
 
     cluster: str

@@ -1,4 +1,4 @@
-"""Select the safer recovery methods that `etcd-dr restore` offers before it restores a snapshot."""
+"""Select the safer alternatives that `etcd-dr restore` suggests before restoring a snapshot."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 class UserDeclaration(StrEnum):
-    """The state that the user declared, with `--lost` or `--intact`, for a member that cannot be inspected."""
+    """The user-declared state (`--lost` or `--intact`) of a member that cannot be inspected."""
 
     LOST = "lost"
     INTACT = "intact"
@@ -124,16 +124,16 @@ def cause_label(cause: Cause) -> str:
 
 @dataclass(frozen=True, slots=True)
 class MemberAssessment:
-    """The assessed state of one member, with the supporting evidence.
+    """The assessed state of one member, with supporting evidence.
 
     - `id` is None if the member appears only in the configuration.
     - `can_be_source` is true if the database was inspected and can be used to build a new cluster.
     - `is_live` is true if the member responds, regardless of the state of its data.
     - `is_rebootstrapped` is true if the member started a new, empty cluster with the old cluster ID.
-    - `predates_rebootstrap` is true if the other members may have done so, and this member has the earlier data.
+    - `predates_rebootstrap` is true if the member's data predates a suspected re-bootstrap of its peers.
     - `predates_recovery` is true if a later recovery superseded the member's data.
-    - `rejects_client` is true if the member rejects etcd-dr but may be serving other clients.
-    - `foreign_observation` is set if the endpoint responded as a member of another cluster.
+    - `rejects_client` is true if the member denies access to etcd-dr but may be serving other clients.
+    - `foreign_observation` is set if the endpoint belongs to another cluster.
     """
 
     name: str
@@ -239,7 +239,7 @@ class QuorumStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RevisionRegression:
-    """Evidence that the cluster is missing data that it once had, for example after a bootstrap on empty disks.
+    """Evidence that the cluster has lost data, for example after bootstrapping on empty disks.
 
     `new_revisions` is an upper bound on the revisions written since the loss. `survivors` and `emptied_members` are set
     only if the regression was detected by comparing members.
@@ -266,15 +266,16 @@ class RevisionRegression:
 class Assessment:
     """The assessed state of a cluster and its members, which are sorted by name.
 
-    - `cluster_id` is the ID before the recovery, and `known_cluster_ids` are all IDs that the cluster has had.
-    - `highest_observed_revision` covers live members, data directories and the store. `highest_member_revision` covers
-      only this cluster's members.
-    - `data_conflict` is set if the user must decide which copy of the data is correct. `regression` implies it.
-    - `alarms` includes the alarms of members that no longer exist.
-    - `access_problem` explains why this machine cannot query the members. It blocks all recovery methods, because the
+    - `cluster_id` is the ID before the recovery. `known_cluster_ids` also includes past IDs.
+    - `highest_observed_revision` is the maximum across live members, data directories and the store.
+      `highest_member_revision` considers only this cluster's members.
+    - `data_conflict` is set if the user must decide which copy of the data is correct, as is always the case when
+      `regression` is set.
+    - `alarms` includes alarms from former members.
+    - `access_problem` explains why this machine cannot query the members. If set, recovery is blocked, because the
       cluster may still be running.
-    - `written_revisions` excludes the ranges that a revision bump skipped.
-    - `urgent_actions` are instructions for preventing imminent data loss.
+    - `written_revisions` excludes ranges skipped by a revision bump.
+    - `urgent_actions` lists steps to prevent imminent data loss.
     """
 
     cluster: str
@@ -313,9 +314,9 @@ class Assessment:
 
     @property
     def data_warning(self) -> str:
-        """A warning about missing or conflicting data, or an empty string if there is no such problem.
+        """A warning about missing or conflicting data, or an empty string.
 
-        The warning is more important to the user than the quorum status.
+        This warning takes precedence over the quorum status.
         """
         if self.regression is not None and self.has_quorum:
             return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
@@ -394,11 +395,10 @@ class Assessment:
 
     @property
     def foreign_members(self) -> tuple[MemberAssessment, ...]:
-        """The members that have another cluster's data, which may include writes that this cluster lacks.
+        """Members with data from another cluster, which may include writes that this cluster lacks.
 
-        Members at revision 1 are excluded, because their data contains no writes. Members whose data predates a
-        recovery of this cluster are also excluded, because the recovery superseded that data and moved the cluster to a
-        higher revision.
+        Excludes empty members (revision 1), and members whose data was superseded by an earlier recovery of this
+        cluster.
         """
         return tuple(
             m for m in self.members if m.verdict is MemberVerdict.FOREIGN and not self._is_empty_or_superseded(m)
@@ -496,14 +496,13 @@ class AssessmentInput:
     def find_misrecorded_members(
         self, cluster_id: int | None = None, *, settled: Collection[Member] = ()
     ) -> tuple[MisrecordedMember, ...]:
-        """Return the member list entries that are wrong according to the node databases or the newest snapshot.
+        """Return the member list entries that conflict with the node databases or the newest snapshot.
 
-        A wrong voting role is reported regardless of which cluster the evidence comes from. A member is reported as
-        removed only if the evidence comes from the cluster with `cluster_id`. If `cluster_id` is None, no removals are
-        reported.
+        Incorrect voter or learner roles are always reported. Removed members are reported only if `cluster_id` is set
+        and matches the database or snapshot.
 
-        `settled` lists the current members that are known not to be in the middle of a promotion. Their roles can
-        safely be compared with the Raft configuration stored in a running member's database.
+        `settled` lists the members known to have no promotion in progress. Their roles can safely be compared with the
+        Raft configuration in a running member's database.
         """
         entries: list[MisrecordedMember] = []
         settled_ids = {member.id for member in settled}
@@ -626,10 +625,10 @@ def _diagnostic_hint(member: MemberAssessment) -> str:
 
 @dataclass(frozen=True, slots=True)
 class CurrentClusterState:
-    """The current state of a cluster, which is displayed next to the result of a past recovery.
+    """The current state of a cluster, shown alongside the result of a past recovery.
 
-    `next_step` is the command to run next, or empty if no action is needed. A cluster that has quorum but is missing
-    data is not healthy, because it may have been bootstrapped again on empty disks.
+    `next_step` is the command to run next, or empty if no action is needed. A cluster with missing data is unhealthy
+    even if it has quorum, because it may have been re-bootstrapped on empty disks.
     """
 
     observed_at: datetime

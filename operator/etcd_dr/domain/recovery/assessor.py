@@ -1,4 +1,4 @@
-"""Assess a cluster's members and quorum from the information collected about it."""
+"""Assess a cluster's members and quorum based on its observed state."""
 
 from __future__ import annotations
 
@@ -122,9 +122,9 @@ def assess(inputs: AssessmentInput) -> Assessment:
 
 
 def _without_guessed_cause(member: MemberAssessment) -> MemberAssessment:
-    """Return the member without the `MANIFEST_WRONG` cause if its node was not inspected.
+    """Clear a member's `MANIFEST_WRONG` diagnosis if its node was not inspected.
 
-    Without an inspection, that cause is only a guess, because the settings on this machine could be wrong instead.
+    Without an inspection, the diagnosis is unreliable, because the local configuration could be at fault instead.
     """
     is_guess = member.cause is Cause.MANIFEST_WRONG and member.node_state.value is None
     return replace(member, cause=Cause.NONE) if is_guess else member
@@ -143,9 +143,9 @@ def _build_view(inputs: AssessmentInput) -> ClusterView:
 
 
 def _without_modification_time(inspection: NodeInspection) -> NodeInspection:
-    """Return a copy of the inspection without the modification time of the node's data.
+    """Return a copy of the inspection result with the data modification time cleared.
 
-    This prevents an incorrect clock from affecting data loss estimates or rankings.
+    This prevents clock skew from affecting data loss estimates or rankings.
     """
     state = inspection.node_state.value
     if state is None or state.data is None:
@@ -155,11 +155,11 @@ def _without_modification_time(inspection: NodeInspection) -> NodeInspection:
 
 
 def _determine_cluster_id(inputs: AssessmentInput, view: ClusterView) -> tuple[int | None, str]:
-    """Determine the cluster ID, and return it together with a warning or an empty string.
+    """Return the cluster ID and a warning message, which may be empty.
 
-    The ID is taken from the live members, the data on the nodes or the store, in that order of preference. If none of
-    the nodes has an ID that is recorded in the store, the cluster may have been recovered with another tool. In that
-    case, the ID found on a majority of the nodes is used, and the warning reports the mismatch.
+    The ID is taken from the live members, the data on the nodes or the store, in that order of preference. If no node's
+    cluster ID matches the store, the cluster may have been recovered with another tool. In that case, the ID found on a
+    majority of the nodes is returned with a warning.
     """
     if view.cluster_id is not None:
         return view.cluster_id, ""
@@ -355,10 +355,10 @@ def _unknown_if_not_reached(member: MemberAssessment) -> MemberAssessment:
 
 
 def _find_access_problem(inputs: AssessmentInput, *, has_quorum: bool) -> str:
-    """Describe the problem that prevents this machine from querying the members, or return an empty string.
+    """Describe why this machine cannot query the members, or return an empty string.
 
-    There can be an access problem even if one member responds and reports that it has no quorum. That member may be
-    partitioned from a majority that rejects connections from etcd-dr but still serves other clients.
+    A "no quorum" response from one member does not rule out an access problem. That member may be partitioned from a
+    healthy majority that rejects etcd-dr's connections.
     """
     endpoints = inputs.observation.endpoints
     failures = [(e, e.status.failure) for e in endpoints if e.status.failure is not None]

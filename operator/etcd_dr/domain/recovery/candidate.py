@@ -1,8 +1,8 @@
-"""Recovery candidates and the user options that select one.
+"""Recovery candidates and their selection options.
 
-A candidate is a recovery method applied to a specific cluster. Candidates that are not possible are still listed, with
-the reason, so that the user can see why a simpler method was rejected. A candidate that only needs the user's
-confirmation counts as possible, and lists the `recover plan` flags that confirm it.
+A candidate is a recovery method applied to a specific cluster. Infeasible candidates are listed with a reason, so that
+the user can see why a simpler method was rejected. A candidate that only needs confirmation is considered feasible, and
+lists the required `recover plan` flags.
 """
 
 from __future__ import annotations
@@ -24,10 +24,9 @@ from etcd_dr.hints import ShellCommand, hint
 class LogRestorePoint(BaseModel):
     """A restore point that is reached by replaying the change log on top of a snapshot.
 
-    The digest is computed from the changes rather than from the log segments, which may be merged later. It ensures
-    that a machine that resumes the recovery either builds the same database or reports an error. Releases without
-    point-in-time recovery reject any step that contains this record, so they cannot accidentally restore the snapshot
-    without its changes.
+    A digest ensures that resuming the recovery on any machine either builds the same database or fails. It covers the
+    changes rather than the log segments, which may be merged later. Releases without point-in-time recovery reject any
+    plan step that contains this record, so they cannot accidentally restore the snapshot without its changes.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -78,8 +77,8 @@ class PreconditionFields(TypedDict, total=False):
 class Preconditions:
     """The unmet preconditions of a recovery candidate.
 
-    `obstacle` explains why the candidate cannot be used, and is empty if it can. `manual_steps` contains instructions,
-    in full sentences, for removing the obstacle.
+    `obstacle` describes the blocking problem, or is empty if there is none. `manual_steps` explains how to fix it, in
+    complete sentences.
     """
 
     obstacle: str = ""
@@ -103,8 +102,7 @@ class Preconditions:
     def candidate_fields(self) -> PreconditionFields:
         """Return the preconditions as keyword arguments for `Candidate`.
 
-        If an obstacle blocks the candidate, the result omits the required command-line flags, because no flag can
-        override an obstacle.
+        If the candidate is blocked, the required flags are omitted, because no flag can unblock it.
         """
         if self.obstacle:
             return {"obstacle": self.obstacle}
@@ -118,12 +116,12 @@ class Candidate(BaseModel):
     """A proposed recovery method with its data loss, duration and effect on each node.
 
     - `target` is a member name or snapshot ID.
-    - `is_recommended` is true for at most one candidate in a list.
-    - `expected_seconds` is None if there are no measured rates.
-    - `moment` is the target of a point-in-time restore, and `given_up` summarizes the writes that it discards.
-    - `needs` lists the confirmation flags that are still required, and `because` gives the reasons. Neither is stored,
-      because a plan is created only after confirmation.
-    - `named` contains the flags that select the same restore point later.
+    - `is_recommended` is true for at most one candidate.
+    - `expected_seconds` is None if no timings are available.
+    - `moment` is the target of a point-in-time restore, and `given_up` summarizes the discarded writes.
+    - `needs` lists the missing confirmation flags, and `because` explains why they are required. Neither is stored,
+      since a plan is created only after confirmation.
+    - `named` contains the CLI flags for selecting this restore point again.
     """
 
     # Serialize by alias, because stored plans and JSON output use the key `needs_hands` for `manual_steps`.
@@ -188,13 +186,12 @@ class Candidate(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class PlanOptions:
-    """The user's overrides for planning a recovery, which correspond to the flags of `recover plan`.
+    """Recovery planning options, which correspond to the flags of `recover plan`.
 
-    - `method` and `member` select one of the possible candidates. They never remove an obstacle.
-    - `roll_back` allows a restore even if the cluster has quorum, or would regain it with less data than it had. The
-      restore discards all later writes.
-    - `put_back` lists the companion files that replace the nodes' copies. The value `all` selects every file that
-      differs.
+    - `method` and `member` select a recovery candidate. They cannot force the use of a blocked candidate.
+    - `roll_back` allows a restore even if the cluster has quorum or could regain it with data loss. All writes after
+      the restore point are discarded.
+    - `put_back` lists the companion files to restore on the nodes. The value `all` selects every changed file.
     """
 
     method: RecoveryMethod | None = None

@@ -92,9 +92,9 @@ class _RestoreEffect(Enum):
 
 @dataclass(slots=True)
 class _ChangedKey:
-    """Records whether a key existed at the restore point and whether it exists after its last change.
+    """Tracks whether a key existed at the restore point and whether it still exists.
 
-    `revision` is the revision of that last change.
+    `revision` is the revision of the key's last change.
     """
 
     existed: bool

@@ -1,7 +1,7 @@
 """Manual recovery steps for k3s, RKE2 and k0s.
 
-These distributions start, join and restore etcd themselves, and regenerate its settings. The recovery methods and their
-data loss are the same as on other platforms, but the user performs them with the distribution's commands.
+These distributions manage etcd's startup, membership, restores and configuration. Users therefore recover with the
+distribution's own commands. The recovery methods and expected data loss are the same as on other platforms.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ def with_distribution_steps(candidate: Candidate, assessment: Assessment) -> Can
 
 
 def requires_node_changes(candidate: Candidate) -> bool:
-    """Return whether the recovery candidate requires changes on the nodes.
+    """Return whether the recovery method needs to modify the nodes.
 
-    Clearing an alarm requires no such changes, because it is done through the etcd API.
+    Clearing an alarm, for example, needs only the etcd API.
     """
     return candidate.way is not RecoveryMethod.NOTHING and candidate.target not in ALARM_CAUSES
 

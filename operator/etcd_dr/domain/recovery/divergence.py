@@ -29,14 +29,13 @@ class Divergence:
 
 
 def detect_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
-    """Compare the live members by hash and by revision to find members whose data differs.
+    """Detect diverged members by comparing their hashes and revisions.
 
-    Two hashes can be compared only if they were computed at the same revision and compact revision. The hashes
-    therefore cover only the revisions that all members have. A second check detects members that have more revisions
-    than their Raft entries could have produced (etcd-io/etcd#13766).
+    Hashes are comparable only at the same revision and compact revision, so they cover only the history common to all
+    members. A second check detects members whose revision is too high for their Raft index (etcd-io/etcd#13766).
 
-    The majority is assumed to have the correct data. If there is no majority, or if the leader disagrees with the
-    majority, the result is a conflict that the user must resolve.
+    The majority is assumed to be correct. If there is no majority, or the leader disagrees with it, the user must
+    resolve the conflict.
     """
     by_hash = _compare_hashes(view, hashes)
     if by_hash.outliers or by_hash.conflict:
@@ -76,11 +75,11 @@ def _compare_hashes(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Diverg
 
 
 def _compare_revisions(view: ClusterView) -> Divergence:
-    """Detect diverged members by comparing the revisions of each pair of members.
+    """Detect diverged members by comparing their revisions pairwise.
 
-    This check does not apply to members without a leader, which can be compared only by hash. After a crash, such a
-    member may have applied more entries than it knows to be committed. It can then report a higher revision than its
-    peers at the same applied index, even though its data is correct.
+    Members without a leader are skipped and can be compared only by hash. After a crash, such a member may have applied
+    entries beyond its recorded commit index. It can then report a higher revision than its peers at the same applied
+    index, even though its data is correct.
     """
     mismatches: dict[int, set[int]] = defaultdict(set)
     for (left, left_status), (right, right_status) in combinations(view.statuses, 2):
@@ -118,7 +117,7 @@ def _classify_difference(
 class MemberHashRequest:
     """The parameters of a HashKV request that is sent to several members.
 
-    It contains the endpoints, keyed by member ID, and the newest revision that all of these members have.
+    The parameters are the endpoints, keyed by member ID, and the members' latest common revision.
     """
 
     endpoints: dict[int, str]

@@ -1,7 +1,7 @@
 """The tasks that the user must perform after a recovery.
 
-A new cluster has different revisions and may be missing the latest writes. Clients of the old cluster do not detect
-this, so they must be restarted. Without a restart, API servers serve stale objects from their watch caches
+The recovered cluster has different revisions and may be missing the latest writes. Existing clients do not detect this
+and must be restarted. Otherwise, API servers serve stale objects from their watch caches
 (kubernetes/kubernetes#118501), and kubelets run pods that do not match the restored data
 (kubernetes/kubernetes#131115).
 """

@@ -29,7 +29,7 @@ _MOVED_ASIDE_NOTE = "The old data is moved aside, not deleted"
 
 @dataclass(frozen=True, slots=True)
 class DataHistory:
-    """One version of the cluster's data and the members that have it. Unknown values are None."""
+    """A version of the cluster's data and the members that store it. Unknown values are None."""
 
     cluster_id: int | None
     members: tuple[str, ...]
@@ -65,13 +65,13 @@ def diverged_members(assessment: Assessment) -> tuple[MemberAssessment, ...]:
 
 
 def count_extra_revisions(assessment: Assessment, member: MemberAssessment) -> int:
-    """Return a lower bound on the number of revisions that a damaged member has but the intact members lack.
+    """Return a lower bound on how many revisions a damaged member is ahead of the intact members.
 
-    Members are queried one at a time, so writes can occur between the queries. To compensate, one revision is
-    subtracted for each additional Raft entry that the damaged member has applied.
+    Members are queried one at a time, so the member's lead in applied Raft entries is subtracted to allow for writes
+    between queries.
 
-    Returns 0 if quorum is lost and the member's database is intact, because the member is then treated like any other
-    source for a rebuild.
+    Returns 0 if quorum is lost and the member's database is usable, because the cluster can then be rebuilt from that
+    member.
     """
     is_survivor = member.can_be_source and not assessment.has_quorum
     if member.verdict is not MemberVerdict.DAMAGED or is_survivor or member.revision is None:
@@ -85,7 +85,7 @@ def count_extra_revisions(assessment: Assessment, member: MemberAssessment) -> i
 
 
 def list_histories(assessment: Assessment) -> tuple[DataHistory, ...]:
-    """Return the distinct data histories of the members, starting with the history of this cluster.
+    """Return the cluster's data history, followed by the histories of diverged members.
 
     Returns an empty tuple if no member has diverged.
     """
@@ -110,8 +110,8 @@ def _diverged_histories(assessment: Assessment) -> list[DataHistory]:
 def blocking_diverged_members(assessment: Assessment) -> tuple[MemberAssessment, ...]:
     """Return the diverged members that prevent the planner from recommending a recovery method.
 
-    The result excludes members that were bootstrapped again on empty disks. In that case, the planner prefers the
-    original data and reports the writes made since the bootstrap as lost.
+    Members that were re-bootstrapped on empty disks are excluded, because the planner prefers the original data and
+    reports their new writes as lost.
     """
     return tuple(member for member in diverged_members(assessment) if not member.is_rebootstrapped)
 

@@ -2,12 +2,12 @@
 
 - Entries are immutable and numbered consecutively from 1. One entry is written before a step starts (`INTENT`) and
   another after it finishes (`DONE` or `FAILED`). Undoing a step is recorded in the same way.
-- The progress of a recovery is derived only from its entries (see `JournalProgress.of`).
+- Progress is derived only from the entries (see `JournalProgress.of`).
 - Entries contain no secrets.
-- Records read from a store are untrusted. Recovery IDs and entry names must have the format that etcd-dr generates. An
-  invalid, missing or misplaced entry raises JournalDamaged. A newer format version is reported separately.
-- A plan file includes its digest, so that the plan that runs is the plan that the user reviewed. Any edit other than to
-  whitespace or field order is rejected.
+- Records read from a store are untrusted, so recovery IDs and entry names are validated. An invalid, missing or
+  misplaced entry raises JournalDamaged. A newer format version is reported separately.
+- A plan file includes a digest, to detect changes made after the user reviewed it. Only whitespace and field order may
+  change.
 """
 
 from __future__ import annotations

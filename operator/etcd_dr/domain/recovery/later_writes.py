@@ -1,10 +1,10 @@
-"""Count the writes that are missing from the data source of a recovery.
+"""Count the writes that are missing from a recovery's source data.
 
-A history is the sequence of writes in one Raft log. Restoring a snapshot or bootstrapping on empty disks starts a new
-history. Writes can be counted by subtracting two revisions only if both revisions belong to the same history.
+Subtracting two revisions gives a write count only if both come from the same history (Raft log). Restoring a snapshot
+or bootstrapping on empty disks starts a new history.
 
-The count is exact while the cluster has quorum. Without quorum, the count is a lower bound, because a lost or stopped
-member may have acknowledged writes that are not recorded anywhere else.
+The count is exact if the cluster has quorum. Otherwise it is a lower bound, because a lost or stopped member may have
+acknowledged writes that are not recorded anywhere else.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ It is needed because etcd does not read the two values atomically.
 class LaterWrites:
     """The number of writes made after a restore point.
 
-    If not even a lower bound can be determined, `unknown_reason` explains why.
+    If no count or lower bound is available, `unknown_reason` explains why.
     """
 
     at_least: int = 0
@@ -43,9 +43,9 @@ class LaterWrites:
 
     @property
     def message_suffix(self) -> str:
-        """A sentence that reports the number of lost revisions, or an empty string if there is nothing to report.
+        """A message suffix with the number of lost revisions, or an empty string if there is nothing to report.
 
-        The text starts with a period, so that it can be appended to a message that does not end with one.
+        The suffix starts with a period to end the preceding sentence.
         """
         if self.unknown_reason:
             return f". The number of lost revisions is unknown, because {self.unknown_reason}"
@@ -122,8 +122,8 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
 def may_have_been_bootstrapped_since(assessment: Assessment, snapshot: Snapshot) -> bool:
     """Return whether the cluster may have been bootstrapped again since the snapshot was taken.
 
-    This is the case if every inspected data directory was created in the same second as the snapshot or later. IDs and
-    revisions cannot rule it out, because the new cluster has the same IDs and can reach the snapshot's revision.
+    True if no inspected data directory predates the snapshot, at one-second precision. Comparing IDs and revisions is
+    not enough, because a new cluster has the same IDs and may have reached the same revision.
     """
     members = [member for member in assessment.members if member.has_cluster_data and member.revision is not None]
     return bool(members) and all(_was_created_after(member, snapshot) for member in members)

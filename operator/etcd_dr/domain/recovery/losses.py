@@ -1,4 +1,4 @@
-"""Calculate and describe the data that each recovery method loses."""
+"""Calculate and describe the data loss for each recovery method."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ class RecoveryRecord(BaseModel):
 
 
 class Loss(RecoveryRecord):
-    """The data that a recovery method loses.
+    """A recovery method's data loss.
 
-    Each number is an upper bound at the time of planning, or None if no upper bound is known. Lower bounds appear only
-    in `text`, which is displayed after the label "data loss:".
+    Numeric fields are upper bounds at planning time, or None if unknown. Lower bounds appear only in `text`, which is
+    displayed after the label "data loss:".
     """
 
     seconds: float | None = None
@@ -143,8 +143,8 @@ def end_of_log_loss(
 ) -> Loss:
     """Return the data loss caused by restoring to the end of the change log.
 
-    `at` is the time at which the log ends. `segment_interval` is the longest interval between recent log segments. If
-    changes were recorded until the cluster failed, at most that interval of writes is lost.
+    `at` is the log's end time. `segment_interval` is the longest interval between recent log segments. If changes were
+    recorded until the cluster failed, this interval is an upper bound on the loss.
     """
     restored_note = f"All writes up to {format_timestamp(at)} are restored"
     last_write = last_possible_write_time(assessment)

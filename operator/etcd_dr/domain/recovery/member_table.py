@@ -1,4 +1,4 @@
-"""Determine which members a cluster has, which of them vote and which node each runs on."""
+"""Determine a cluster's members, their voting status and their nodes."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ If the node loses its data, the suffix is lost too.
 
 @dataclass(frozen=True, slots=True)
 class MemberTable:
-    """The cluster's members and their nodes, sorted by name, before their state is assessed.
+    """The cluster's members and their nodes, sorted by name.
 
-    `source` describes where the member list came from. `removed` contains the members that appear in that list but are
-    no longer in the Raft configuration.
+    `source` describes where the member list came from. `removed` contains listed members that are no longer in the Raft
+    configuration.
     """
 
     rows: tuple[MemberAssessment, ...]
@@ -51,9 +51,9 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
       lists members, and finally the nodes' etcd settings.
     - If a database or a member's metrics contradict the list, the Raft configuration determines which members vote (see
       `domain/health/membership.py`).
-    - A member that is missing from a newer database was removed, and does not vote.
-    - etcd allows duplicate member names. They are made unique by appending the member ID or the node name.
-    - A node that matches no member gets its own row. It may be a replacement or the node of a removed member.
+    - A member missing from a newer database is treated as removed and non-voting.
+    - etcd allows duplicate member names, so the member ID or node name is appended to duplicates.
+    - An unmatched node gets its own row. It may be a replacement node, or its member may have been removed.
 
     `cluster_id` is None if the cluster's ID is unknown.
     """
@@ -106,16 +106,16 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
 
 
 def _raft_ignores_removed_members(view: ClusterView) -> bool:
-    """Return whether Raft ignores removed members that are still in the member list, as it does up to etcd 3.6."""
+    """Return whether Raft ignores stale member list entries for removed members (etcd 3.6 and earlier)."""
     versions = (EtcdVersion.parse(status.version) for _, status in view.statuses)
     return all(version is None or version.major_minor < (3, 7) for version in versions)
 
 
 def _newest_database(inputs: AssessmentInput, view: ClusterView, cluster_id: int | None) -> DatabasePeek | None:
-    """Return the node database with the highest applied index, or None if none is ahead of the live members.
+    """Return the database with the highest applied index, or None if no database is ahead of the live members.
 
-    This database is needed because the live member list can be outdated. For example, if all other members are down, a
-    removed member may keep running and report its old member list.
+    The live member list can be outdated. For example, if all other members are down, a removed member may keep running
+    and report its old member list.
     """
     databases = []
     for inspection in inputs.inspections:
@@ -138,10 +138,10 @@ def _applied_index(peek: DatabasePeek) -> int:
 def _was_removed(row: MemberAssessment, newest: DatabasePeek) -> bool:
     """Return whether the `newest` database shows that the member has been removed from the cluster.
 
-    The member list in `newest` is compared with the older list in the member's own database. The lists must have at
-    least two members in common, because a member that was bootstrapped again under its old ID has an unrelated list.
-    Returns False if `newest` lists a replacement member for the node, because the node then counts as a voter
-    regardless of its data.
+    Compares the member lists in `newest` and in the member's own database. They must share at least two members, to
+    rule out a member that bootstrapped a new cluster with the same ID.
+
+    Returns False if the node already has a replacement member, which counts as a voter regardless of the data on disk.
     """
     data = row.data
     if data is None or data.peek is None or data.member_id is None or row.id in newest.peer_urls:
@@ -197,7 +197,7 @@ def _match_nodes(
 def _match_criteria(
     member: Member, inspection: NodeInspection, cluster_id: int | None
 ) -> tuple[bool, bool, bool, bool, bool]:
-    """Test in several ways whether the member runs on this node, and return the results, most reliable first.
+    """Return the result of each check for matching a member to a node, most reliable first.
 
     Peer URLs are more reliable than the member ID, because a replaced member gets a new ID but stays on the same node.
     """

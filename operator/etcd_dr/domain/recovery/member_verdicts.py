@@ -1,15 +1,15 @@
-"""Determine the verdict for a single member.
+"""Classify the state of a single member.
 
-The first matching case applies:
+The first matching rule applies:
 
-1. A member that responds as part of this cluster is classified as healthy, as lacking quorum or as a learner, unless
-   its data is known to be wrong.
-2. A member that responds as part of another cluster is classified as foreign.
-3. If the member does not respond but its node was inspected, it is classified as wiped, foreign, damaged or down.
-4. In all other cases, the state that the user declared is used. Without a declaration, the state is unknown.
+1. If the member responds and belongs to this cluster, it is healthy, lacks quorum or is a learner, unless its data is
+   known to be incorrect.
+2. If it responds but belongs to another cluster, it is foreign.
+3. If it does not respond but its node was inspected, it is wiped, foreign, damaged or down.
+4. Otherwise, its state is unknown, unless the user has specified it.
 
-A declaration that contradicts an observation is reported and ignored. A data directory alone does not show whether its
-data is incomplete or has diverged, so it is compared with the rest of the cluster (`ClusterEvidence`).
+A user-specified state that contradicts the observed state is reported and ignored. Incomplete or diverged data can be
+detected only by comparing the data directory with the rest of the cluster (`ClusterEvidence`).
 """
 
 from __future__ import annotations
@@ -56,10 +56,10 @@ _RECENT_LOG_PERIOD = timedelta(minutes=1)
 
 @dataclass(frozen=True, slots=True)
 class ClusterEvidence:
-    """The cluster-wide facts that are needed to evaluate each member.
+    """Cluster-wide information used to evaluate each member.
 
-    `known_ids` are all IDs that the cluster has had, and `alarms` is keyed by member ID. `recorded_revision` is the
-    cluster's highest revision in any data directory or snapshot.
+    `known_ids` contains the current and previous cluster IDs. `alarms` is keyed by member ID. `recorded_revision` is
+    the cluster's highest revision in any data directory or snapshot.
     """
 
     inputs: AssessmentInput
@@ -89,13 +89,13 @@ class ClusterEvidence:
         return data.peek.revision <= INITIAL_REVISION < self.recorded_revision and any(data.peek.peer_urls.values())
 
     def detect_data_ahead_of_quorum(self, state: NodeReport, data: DataState) -> str:
-        """Return evidence that the member's data is ahead of the running cluster, or an empty string.
+        """Return a message if the member has newer data than the cluster, or an empty string otherwise.
 
-        A member can be ahead of the quorum only if the cluster has lost data. For example, the first kubeadm node
-        bootstraps an empty cluster after it is wiped, because its `--initial-cluster` flag lists no other members.
+        This happens only if the cluster has lost data. For example, the first kubeadm node bootstraps an empty cluster
+        after it is wiped, because its `--initial-cluster` flag lists no other members.
 
-        If the member is running, the check requires that the cluster was queried after the node was inspected. In the
-        opposite order, writes between the two observations could make the member appear to be ahead.
+        A running member is checked only if its node was inspected before the cluster was queried. Otherwise, writes in
+        between could cause a false positive.
         """
         live = [status for _, status in self.view.statuses if status.revision]
         is_stopped = state.is_running is False
@@ -155,10 +155,10 @@ class ClusterEvidence:
         return "CORRUPT" in self.alarms.get(member_id, ())
 
     def predates_recovery(self, cluster_id: int, revision: int | None) -> bool:
-        """Return whether data with another cluster ID predates the recovery that created the current cluster.
+        """Return whether data with a different cluster ID predates the recovery that created the current cluster.
 
-        Revisions are checked as well as IDs, because members that start on empty disks revert to the cluster's original
-        ID. In that case, the data with the other ID may be newer than the running cluster's data.
+        Revisions are also compared, because members that start on empty disks revert to the original cluster ID. Data
+        with a different ID can therefore be newer than the running cluster's data.
         """
         stored_ids = self.inputs.marker_cluster_ids
         current = max(self._current_revision_ranges(), key=lambda log: log.up_to, default=None)
@@ -411,9 +411,9 @@ class _MemberEvaluator:
             self._record_contradiction(UserDeclaration.LOST, f"its data exists in {data.directory}")
 
     def _find_membership_problem(self, data: DataState, findings: Sequence[LogFinding]) -> str:
-        """Return evidence that the data belongs to a removed or different member, or an empty string.
+        """Return a reason if the data belongs to a removed or different member, or an empty string.
 
-        The member list in a snapshot manifest is not used, because it may be older than the data.
+        Member lists in snapshot manifests are ignored, because they may be out of date.
         """
         removal = find_removal(findings)
         live = self._cluster.view.members
@@ -626,9 +626,9 @@ def _find_deleted_files(state: NodeReport | None) -> FaultEvidence | None:
 
 
 def _find_tls_failure(state: NodeReport | None, endpoint: EndpointObservation) -> FaultEvidence | None:
-    """Return evidence that the TLS handshake with a running member failed, or None if there is no evidence.
+    """Return details of a failed TLS handshake with a running member, or None if no failure was observed.
 
-    Restarting the member would not fix such a failure.
+    Restarting the member would not fix this failure.
     """
     failure = endpoint.status.failure
     if failure is None or failure.code != TlsRefused.code:
@@ -646,11 +646,10 @@ def _find_tls_failure(state: NodeReport | None, endpoint: EndpointObservation) -
 
 
 def _find_peer_rejection(row: MemberAssessment, inputs: AssessmentInput) -> FaultEvidence | None:
-    """Search the other members' logs for the reason why they reject this member's peer certificate.
+    """Search the other members' logs to find out why they reject this member's peer certificate.
 
-    The rejected member is not told the reason, but its peers log the reason and the member ID every five seconds
-    (rafthttp/probing_status.go). Only recent log lines are searched, because older lines may refer to a previous
-    certificate.
+    Only the peers know the reason. They log it with the member ID every five seconds (rafthttp/probing_status.go).
+    Older log lines are ignored, because they may refer to a previous certificate.
     """
     if row.id is None:
         return None

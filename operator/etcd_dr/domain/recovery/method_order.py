@@ -48,7 +48,7 @@ def _uses_emptied_data(candidate: Candidate, situation: RecoverySituation) -> bo
 
 
 def _preserved_revision(candidate: Candidate, situation: RecoverySituation) -> float:
-    """Return the revision of the data that the candidate preserves.
+    """Return the latest revision that the candidate would recover.
 
     An unknown member revision is treated as infinite, because that member may have the newest data.
     """

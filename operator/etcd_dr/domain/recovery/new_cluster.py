@@ -293,10 +293,10 @@ def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec, *, copie
 
 
 def _members_to_copy(assessment: Assessment, membership: NewMembers) -> list[MemberAssessment]:
-    """Return the members on the new cluster's nodes whose data should be backed up to this machine.
+    """Return the members to back up locally before the new cluster reuses their nodes.
 
-    A member that is down is included even if its database could not be read, because a running process may have blocked
-    access to the file. Diverged members are included because the user may need their data later.
+    A member that is down is included even if its database was unreadable, because the file may only have been in use.
+    Diverged members are included because the user may need their data later.
     """
     diverged = diverged_members(assessment)
     return [
@@ -324,9 +324,9 @@ def _restore_companions(plan: StepList, spec: NewClusterSpec) -> None:
 def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
     """Add the steps that start the members of the new cluster.
 
-    Members normally start in parallel, but members that a kubelet runs start one at a time. This is because kubeadm
-    sets `--initial-corrupt-check`, which makes each member request its peers' hashes before it serves requests. If such
-    members started simultaneously, they would wait 7 s for each other (getPeerHashKVs in server/etcdserver/corrupt.go).
+    Members normally start in parallel, but static pods start one at a time. kubeadm sets `--initial-corrupt-check`, so
+    each member fetches its peers' hashes before serving requests. Starting them together would make them block on each
+    other for 7 s (getPeerHashKVs in server/etcdserver/corrupt.go).
     """
     if get_platform(plan.assessment.platform).has_kubelet:
         for node in nodes:

@@ -83,7 +83,7 @@ _UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
 
 @dataclass(frozen=True, slots=True)
 class NewClusterCandidates:
-    """The candidates for rebuilding the cluster from a member and for restoring it from a snapshot.
+    """The options for recreating the cluster from a surviving member or a snapshot.
 
     `has_unreadable_data` is true if a member's data could not be read and may be newer than every available source.
     """
@@ -460,8 +460,8 @@ def _discard_warning(assessment: Assessment, *, is_point_in_time: bool = False) 
 def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_time: bool = False) -> Preconditions:
     """Return the preconditions for replacing a cluster that has quorum or might regain it.
 
-    `is_point_in_time` is true if the user asked to restore to a specific time or revision. Because such a user intends
-    to discard later writes, `--roll-back` is accepted even if the members are merely stopped and could be restarted.
+    `is_point_in_time` is true when restoring to a specific time or revision. This deliberately discards later writes,
+    so `--roll-back` is accepted even if the members could simply be restarted.
     """
     if assessment.access_problem:
         return Preconditions(assessment.access_problem)
@@ -492,9 +492,8 @@ def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_t
 def _is_survivor_newer(survivor: MemberAssessment | None, snapshot_choice: SnapshotChoice) -> bool:
     """Return whether the surviving member's data is at least as recent as the restore point in the store.
 
-    If the member's revision is unknown, as on Talos, its data is assumed to be newer. The exception is a member that is
-    down and whose last write predates the restore point. The recovery checks the actual revision before it wipes any
-    node.
+    If the revision is unknown, as on Talos, the data is assumed to be newer, unless the member is down and its last
+    write predates the restore point. The actual revision is checked before any node is wiped.
     """
     if survivor is None or snapshot_choice.revision is None or snapshot_choice.at is None:
         return survivor is not None

@@ -48,9 +48,9 @@ include.
 
 
 class MemberFact(RecoveryRecord):
-    """The state of one member that a plan assumes.
+    """A member's expected state in a plan.
 
-    `data` is the cluster ID in the member's data directory, or one of `empty`, `unknown` and `unseen`.
+    `data` is the cluster ID in the member's data directory, or `empty`, `unknown` or `unseen`.
     """
 
     name: str
@@ -72,7 +72,7 @@ class PlanFacts(RecoveryRecord):
     snapshot_id: str = ""
 
     def describe_changes(self, current: PlanFacts) -> tuple[str, ...]:
-        """Return a message for each difference between these facts and `current`.
+        """Describe how `current` differs from the state that the plan assumes.
 
         An empty result means that the plan is still valid.
         """
@@ -121,7 +121,7 @@ class ExpectedCluster(RecoveryRecord):
 class SourceChoice(RecoveryRecord):
     """The snapshot or surviving member that provides the data for a new cluster.
 
-    A field is None if its value is unknown until the data has been downloaded and verified.
+    Fields that cannot be determined before downloading and verifying the data are None.
     """
 
     kind: Literal["snapshot", "survivor"]
@@ -226,13 +226,13 @@ class PlanOrigin:
 
 
 def extract_plan_facts(assessment: Assessment, *, snapshot_id: str = "") -> PlanFacts:
-    """Return the facts from an assessment that must remain true for a plan to be valid.
+    """Extract a plan's preconditions from an assessment.
 
-    Pass the ID of the plan's snapshot as `snapshot_id` only if that snapshot still exists and is verified. A newer
-    snapshot does not invalidate the plan.
+    Pass `snapshot_id` only if the plan's snapshot still exists and is verified. A newer snapshot does not invalidate
+    the plan.
 
-    Responding voters are recorded with the same verdict whether or not they have a leader, so that a brief election
-    does not invalidate the plan. A loss of quorum is still detected, because the quorum status is recorded separately.
+    Reachable voting members are treated the same with or without a leader, so that a brief election does not invalidate
+    the plan. Quorum loss is still detected, because the quorum status is recorded separately.
     """
     return PlanFacts(
         cluster_id=None if assessment.cluster_id is None else format_etcd_id(assessment.cluster_id),

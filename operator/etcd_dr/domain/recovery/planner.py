@@ -2,12 +2,12 @@
 
 - The planner recommends the least destructive method that safely restores quorum.
 - It makes no recommendation if the members have conflicting data, if the quorum status is unknown, or if the store or a
-  member has data that the cluster is missing. It also makes no recommendation if there are two data histories, unless
-  one of them comes from a cluster that was bootstrapped again on empty disks.
+  member has data that the cluster is missing. The same applies if the cluster's history has diverged, unless the cause
+  is a fresh bootstrap on empty disks.
 - A surviving member is preferred over a snapshot, unless the snapshot is newer. Creating a new cluster is not
   recommended while a member's data is unreadable, because that data may be the newest.
 - Reattaching the volumes of deleted PVCs takes precedence over all other methods (`domain/recovery/volumes.py`).
-- Platforms differ only in how the steps operate on the nodes.
+- Only the node operations are platform-specific.
 """
 
 from __future__ import annotations
@@ -139,11 +139,10 @@ def _recommend(
 
 
 def _is_start_blocked_by_certificate(assessment: Assessment, start: Candidate | None, repair: Candidate | None) -> bool:
-    """Return whether starting the members is unlikely to help because of expired certificates.
+    """Return whether expired certificates are likely to prevent the members from starting.
 
-    This is the case if one member has an expired certificate and all members that would be started are already running
-    but unresponsive. Certificates are usually issued together, so those members probably have expired certificates too,
-    even if their logs do not show it.
+    True if any member has an expired certificate and all target members are running but unresponsive. Certificates are
+    usually issued together, so the others have probably expired too, even if the logs do not show it.
     """
     if start is None or repair is None or repair.target != Cause.CERTIFICATE_EXPIRED.value:
         return False
@@ -151,11 +150,13 @@ def _is_start_blocked_by_certificate(assessment: Assessment, start: Candidate | 
 
 
 def _recommend_with_quorum(assessment: Assessment, ready: Sequence[Candidate]) -> Candidate | None:
-    """Return the candidate to recommend for a cluster that has quorum.
+    """Recommend a recovery for a cluster that has quorum, in this order of priority:
 
-    Replacing members whose files were deleted has the highest priority, because their data is about to be lost.
-    Clearing alarms is next, because alarms block writes. The remaining priorities are starting stopped members, making
-    other repairs and replacing other members.
+    1. Replace members whose files were deleted, because data loss is imminent.
+    2. Clear alarms, because they block writes.
+    3. Start stopped members.
+    4. Make other repairs.
+    5. Replace other members.
     """
     alarms = [c for c in ready if c.way is RecoveryMethod.REPAIR and c.target in ALARM_CAUSES]
     # If it is unclear which cluster is the right one, a new member could join the wrong cluster.
@@ -175,9 +176,9 @@ def _recommend_with_quorum(assessment: Assessment, ready: Sequence[Candidate]) -
 
 
 def _must_be_replaced(assessment: Assessment, candidate: Candidate) -> bool:
-    """Return whether the member that the candidate targets needs to be replaced.
+    """Return whether the candidate's target member must be replaced.
 
-    A running learner that can still catch up does not need to be replaced.
+    Returns False for a running learner that can still catch up.
     """
     member = replaced_members(assessment, candidate.target)[0]
     return member.verdict is not MemberVerdict.LEARNER or member.cause in (Cause.FILES_GONE, Cause.LEARNER_STUCK)
@@ -314,10 +315,10 @@ def build_plan(
     alternatives: Sequence[Candidate] = (),
     lost_files: MissingCompanions = NO_MISSING_COMPANIONS,
 ) -> Plan:
-    """Build the plan for a candidate that `propose_candidates` returned for the same situation.
+    """Build the recovery plan for a candidate returned by `propose_candidates` with the same inputs.
 
-    The other candidates are stored in the plan for reference. Raises NothingPossible if the candidate has an obstacle,
-    and UsageError if the cluster does not need recovery.
+    The other candidates are stored in the plan for reference. Raises NothingPossible if the candidate is blocked, and
+    UsageError if the cluster does not need recovery.
     """
     assessment = situation.assessment
     is_store_available = situation.catalog.value is not None

@@ -1,7 +1,7 @@
-"""Descriptions of problems, such as the reason why a recovery method is not possible.
+"""Problem descriptions, such as why a recovery method is unavailable.
 
-Descriptions use the hint format of `etcd_dr.hints`. The first line states the problem and is worded so that it can be
-included in an error message. Any further lines explain the problem or give advice.
+Descriptions use the `etcd_dr.hints` format. The first line is a summary suitable for an error message. Any further
+lines give details or advice.
 """
 
 from __future__ import annotations

@@ -1,26 +1,25 @@
-"""Detect data that a cluster has lost, and explain how to recover it.
+"""Detect data loss in a cluster, and explain how to recover the data.
 
 Revision regressions:
 
-- Wiped members that start with their usual flags bootstrap an empty cluster with the old IDs. A cluster can therefore
-  have lost data even if it has quorum or most of its members have a database. The loss can be detected only by
-  comparing the current revision with previously observed revisions.
-- A snapshot contains only committed writes. If a majority of the members have a lower revision than a snapshot with the
-  same cluster ID, those members did not take part in the writes.
-- A member whose database has never been written to has certainly lost its data (`domain/recovery/member_verdicts.py`).
-  Any other database may have been restored intentionally, so the user decides whether to keep it.
+- Wiped members that start with their usual flags bootstrap an empty cluster with the old IDs. Quorum and existing
+  database files therefore do not rule out data loss. Only a comparison with previously observed revisions can detect
+  it.
+- Snapshots contain only committed writes. If a majority of members are behind a snapshot with the same cluster ID, they
+  are missing committed writes.
+- A member with a brand-new database has definitely lost its data (`domain/recovery/member_verdicts.py`). Any other
+  database may have been restored intentionally, so the user decides whether to keep it.
 
-Hidden data, which is data in a renamed directory or only in the WAL:
+Hidden data (in a renamed directory, or only in the WAL):
 
-- A manually moved directory may contain the member's latest data or an old copy. If the member started from an old
-  copy, it would vote while missing writes that it had acknowledged. etcd-dr explains both possibilities and changes
-  nothing.
-- Data that a recovery moved aside is ignored if the cluster has run since then, because newer data exists.
+- A manually moved directory may be current or stale. A member started from stale data would vote despite having lost
+  acknowledged writes. etcd-dr explains both cases and changes nothing.
+- Data moved aside by a recovery is obsolete, and is ignored, if the cluster has run since.
 - etcd rebuilds a missing database from the WAL at startup, but only before its first Raft snapshot (`--snapshot-count`
   entries). After that, it exits with "failed to recover v3 backend from snapshot" and changes nothing
   (server/etcdserver/storage/backend.go, RecoverSnapshotBackend). It is therefore safe to try starting etcd.
 - Hidden data is ignored if the cluster has quorum or can regain it, because the other members have all the data. The
-  exception is a cluster that has never been written to, which etcd may have bootstrapped again in an empty directory.
+  exception is a cluster with no writes, which may have been re-bootstrapped from an empty directory.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ _ASIDE_SUFFIX_PATTERN = re.compile(r"\.etcd-dr-((\d{8}T\d{6}Z)-\w+)$")
 
 
 def find_revision_regression(evidence: AssessmentInput, assessment: Assessment) -> RevisionRegression | None:
-    """Return evidence that the cluster is missing data that it had before, or None if there is no evidence.
+    """Return evidence that the cluster has lost data, or None if no loss is detected.
 
     The check applies only to a cluster that has quorum or would regain it after its members are started.
     """
@@ -173,9 +172,9 @@ def _written_since_start(member: MemberAssessment) -> int:
 
 
 def find_history_conflict(evidence: AssessmentInput, assessment: Assessment) -> str:
-    """Explain why comparing revisions cannot determine which recovery source has the newest data.
+    """Check whether revisions can reliably identify the newest recovery source.
 
-    Returns an empty string if no such conflict is found.
+    Returns an empty string if they can, or an explanation if they cannot.
     """
     cluster_snapshots = snapshots_for_cluster(evidence.snapshots, assessment.known_cluster_ids)
     if assessment.quorum is not QuorumStatus.LOST_FOR_GOOD or not cluster_snapshots:
@@ -219,10 +218,10 @@ def find_history_conflict(evidence: AssessmentInput, assessment: Assessment) -> 
 
 
 def _describe_history_conflict(member: MemberAssessment, snapshot: Snapshot, stored_revision: int) -> str:
-    """Describe why a member's data and a snapshot cannot come from the same sequence of writes.
+    """Describe the conflict between the write histories of a member and a snapshot.
 
-    Returns an empty string if they can. Each revision requires one Raft log entry. Unless a restore has started a new
-    log, the revision therefore never decreases and never grows faster than the applied index.
+    Returns an empty string if there is no conflict. Each revision requires one Raft log entry, so the revision cannot
+    decrease or grow faster than the applied index unless a restore has reset the log.
     """
     entries = member.applied_index
     database = snapshot.manifest.database
@@ -352,10 +351,10 @@ def highest_recorded_revision(evidence: AssessmentInput, cluster_ids: Collection
 
 
 def is_store_ahead(view: ClusterView, snapshots: Sequence[Snapshot], log: ChangeLog | None, *, now: datetime) -> bool:
-    """Return whether the store has a higher revision than the running cluster reported.
+    """Return whether the backups contain a higher revision than the cluster reported.
 
-    This does not always indicate data loss, because a backup may have been stored after the cluster was queried. In
-    that case, querying the cluster again shows that it has reached the stored revision.
+    This does not always indicate data loss, because a backup may have been stored after the cluster was queried. Query
+    the cluster again to rule this out.
     """
     cluster_revision = max((status.revision for _, status in view.statuses), default=0)
     if view.cluster_id is None or not cluster_revision or not evaluate_quorum(view).verdict.has_quorum:
@@ -388,9 +387,9 @@ def snapshots_for_cluster(snapshots: Sequence[Snapshot], cluster_ids: Collection
 def highest_restore_point(
     log: ChangeLog | None, *, snapshots: Sequence[Snapshot], bases: Sequence[Snapshot], now: datetime
 ) -> RestorePoint | None:
-    """Return the highest-revision restore point that is based on a snapshot in `bases`, or None.
+    """Return the highest-revision restore point based on a snapshot in `bases`, or None.
 
-    `snapshots` must contain all known snapshots. Parts of the change log that contradict any of them are ignored.
+    `snapshots` must contain all known snapshots. Change log ranges that conflict with a snapshot are ignored.
     """
     if log is None:
         return None

@@ -1,18 +1,17 @@
-"""Candidates and plan steps for replacing members while the cluster has quorum.
+"""Plans the replacement of members while the cluster has quorum.
 
-- A plan replaces one member, and then the cluster is assessed again. However, running members whose files were deleted
-  are all replaced in the same plan, because they can crash at any time.
+- Each plan replaces one member, and the cluster is then reassessed. As an exception, running members whose files were
+  deleted are all replaced in one plan, because they can crash at any time.
 - A member is not replaced if too few healthy voters would remain, if it is a leader with incorrect data, or if it is
   unclear which members have the correct data. A stopped member with intact data is started instead.
-- The user must select a member explicitly if it has data that the others lack, or if a snapshot is ahead of the running
+- The user must select a member explicitly if it has data that the others lack, or if a snapshot has newer data than the
   cluster.
-- Removing a member cannot be undone, so the planner first checks that the replacement will be able to join. etcd
-  rejects new members while a voter is disconnected (server/etcdserver/server.go, mayAddMember), so lost voters are
-  removed too and rejoin later. etcd also rejects a second learner, so the user must first promote or remove an existing
+- Removing a member cannot be undone, so the planner first checks that the replacement can join. etcd rejects new
+  members while a voter is disconnected (server/etcdserver/server.go, mayAddMember), so other failed voters are also
+  removed and re-added later. etcd allows only one learner, so the user must first promote or remove any existing
   learner.
 - Clients on the other nodes keep running. The kube-apiserver on the affected node is stopped, because it uses only the
-  local etcd member. If it kept running, it would accept connections and hang, and the kubelet would wait for it before
-  starting etcd.
+  local etcd member. Otherwise, it would accept connections and hang, which would block the kubelet from starting etcd.
 """
 
 from __future__ import annotations
@@ -144,9 +143,9 @@ def _build_candidate(
 
 
 def is_stray_member(assessment: Assessment, member: MemberAssessment) -> bool:
-    """Return whether a listed member has formed a separate cluster that has less data than the main cluster.
+    """Return whether a member has split off into its own cluster, with less data than the main cluster.
 
-    In that case, the main cluster is clearly the one to keep, and the member's writes are reported as data loss.
+    If so, the recovery keeps the main cluster and reports the member's writes as data loss.
     """
     cluster_revision = assessment.highest_member_revision
     if (
@@ -210,7 +209,7 @@ def _check_preconditions(
 
 
 def _check_no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment]) -> Preconditions:
-    """Return an obstacle if the cluster already has another learner.
+    """Check that the cluster has no other learner.
 
     etcd rejects a second learner with `too many learner members` (server/etcdserver/api/membership,
     DefaultMaxLearners). A higher `--max-learners` setting cannot be detected, so the default is assumed.
@@ -397,10 +396,9 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCo
 
 
 def snapshot_before_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> None:
-    """Add a step that takes a snapshot before the members are replaced.
+    """Add a step that takes a snapshot before `members` are replaced.
 
-    The step is skipped if one of those members is running with incorrect data, because the snapshot might be taken from
-    that member.
+    The step is omitted if any of them is serving bad data, which could end up in the snapshot.
     """
     if all(member.verdict.is_reachable or not member.is_connected for member in members):
         plan.take_snapshot(why="fault tolerance is reduced during the replacement, so the cluster is backed up first")

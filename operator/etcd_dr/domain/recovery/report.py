@@ -1,10 +1,10 @@
-"""Build the report of a recovery and format it as Markdown.
+"""Builds a recovery report and formats it as Markdown.
 
 - The report depends only on the plan and the journal, so it can be regenerated on any machine.
-- The report shows how long it took until etcd was verified and until Kubernetes ran a pod. Both durations start when
-  the user confirmed the plan. They include any time during which the recovery was interrupted or waiting for the user.
+- It shows the time from plan confirmation to two milestones: etcd passing verification, and Kubernetes running a pod.
+  Both durations include interruptions and time spent waiting for the user.
 - A plan may restore quorum without recovering every member, so the report lists the members that still need recovery.
-  The fault tolerance is computed from the final member list, not from the plan.
+  Fault tolerance is computed from the final member list, not from the plan.
 """
 
 from __future__ import annotations
@@ -68,13 +68,13 @@ class TimelineEntry(RecoveryRecord):
 
 
 class RecoveryReport(RecoveryRecord):
-    """The report of a recovery.
+    """A recovery report.
 
-    - `ended_at` is None until the recovery has finished or was aborted.
-    - `recovery_seconds` is None until the verification has passed.
-    - `kubernetes_seconds` is None if no new pod was observed, because no kubelet runs the control plane or the API
-      could not be queried.
-    - `real_loss_revisions` is the number of discarded revisions, or None if it is unknown.
+    - `ended_at` is None until the recovery finishes or is aborted.
+    - `recovery_seconds` is None until verification passes.
+    - `kubernetes_seconds` is None if no new pod was observed, because the control plane is not run by a kubelet or the
+      API could not be queried.
+    - `real_loss_revisions` is the number of discarded revisions, or None if unknown.
     - `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
     - `still_out` lists the members that a finished recovery did not restore.
     """

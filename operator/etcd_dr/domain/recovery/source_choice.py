@@ -4,21 +4,21 @@ Snapshots and the change log:
 
 - The default restore point is the end of the change log, which is the cluster's last known state. Skipping a snapshot
   loses no data if the log continues from the previous snapshot.
-- If a missing key, damage or an untrusted signature makes part of the log unreadable, the plan stops before that part
-  and reports it.
+- If part of the log is damaged, untrusted or cannot be decrypted, the plan restores up to that point and reports the
+  problem.
 - Damaged and unverified snapshots are skipped and reported.
-- A snapshot taken after a mass deletion is used, because only the user knows whether the deletion was intended.
-- A snapshot of a cluster that was bootstrapped again empty is used only on request.
-- A snapshot of another cluster is rejected, because restoring the wrong data is worse than restoring none. An imported
-  file has no cluster ID and is used only on request. A Talos snapshot has no cluster ID either, but is accepted because
-  etcd-dr stored it for this cluster. Configured external backups are accepted unless they come from several clusters.
+- Snapshots taken after a mass deletion remain eligible, because only the user knows whether it was intended.
+- Snapshots taken after the cluster was reinitialized with no data must be selected explicitly.
+- Snapshots of other clusters are rejected, because restoring the wrong data is worse than not restoring. Imported files
+  have no cluster ID and must be selected explicitly. Talos snapshots also lack one, but are accepted because etcd-dr
+  stored them for this cluster. Configured external backups are accepted unless they come from several clusters.
 
 Surviving members:
 
 - Members are ranked by applied index, then term, then revision. Applied entries are committed and identical on all
-  members (Raft's state machine safety). The term does not rank first, because an isolated member increments it with
-  every failed election. If an index is unknown (etcd 3.4 and older), only revisions are compared.
-- Members with incorrect data are excluded. A member that cannot start qualifies if its database is readable. Members
+  members (Raft's state machine safety). The term is secondary, because an isolated member increments it with every
+  failed election. If an index is unknown (etcd 3.4 and older), only revisions are compared.
+- Members with incorrect data are excluded. A member that cannot start is eligible if its database is readable. Members
   with an unreadable database are reported, because they may have newer data.
 """
 
@@ -86,10 +86,10 @@ class LogReadResult:
 
 
 def end_of_log(log: ChangeLog, snapshots: Sequence[Snapshot]) -> RestorePoint | None:
-    """Return the last restore point in the change log, or None if the log extends none of the snapshots.
+    """Return the last restore point in the change log, or None if the log has no base snapshot.
 
-    A restore point is returned even if nothing was written after the newest snapshot. Its timestamp then shows the last
-    time at which the snapshot was known to match the cluster's data.
+    If there were no writes after the newest snapshot, the restore point's timestamp shows when that snapshot was last
+    known to be up to date.
     """
     if not snapshots:
         return None
@@ -133,7 +133,7 @@ def spans_after(log: ChangeLog, restore_point: RestorePoint, *, revision: int) -
 
 
 def find_external_restore_time(log: ChangeLog, restore_point: RestorePoint) -> datetime | None:
-    """Return the first time after a restore point at which the revision in the change log decreased, or None.
+    """Return the time of the first revision decrease in the change log after a restore point, or None.
 
     A decrease indicates that a snapshot was restored without using etcd-dr. From then on, a higher revision no longer
     implies a later change.
@@ -482,10 +482,10 @@ def _format_raft_position(member: MemberAssessment) -> str:
 
 
 def snapshot_source(snapshot: Snapshot, restore_point: LogRestorePoint | None = None) -> SourceChoice:
-    """Return a `SourceChoice` that describes a snapshot as the data source of a plan.
+    """Return the `SourceChoice` for restoring from a snapshot.
 
-    If a restore point is given, the result contains no database hash, because the hash is unknown until the changes
-    have been replayed.
+    If a restore point is given, the database hash is omitted, because it is unknown until the change log has been
+    replayed.
     """
     manifest = snapshot.manifest
     database = snapshot.manifest.database
@@ -506,11 +506,10 @@ def snapshot_source(snapshot: Snapshot, restore_point: LogRestorePoint | None = 
 
 
 def survivor_source(survivor: MemberAssessment) -> SourceChoice:
-    """Return a `SourceChoice` that describes a surviving member as the data source of a plan.
+    """Return a `SourceChoice` for recovering from a surviving member.
 
-    The alarms stored in the member's data are not known yet, so every alarm type is assumed to be active. A checksum
-    trailer is expected only if the member is running, because a streamed snapshot has one but a copied database file
-    does not.
+    The member's stored alarms are not known yet, so all alarm types are assumed to be active. A trailing checksum is
+    expected only if the member is running, because streamed snapshots include it and copied database files do not.
     """
     return SourceChoice(
         kind="survivor",

@@ -1,17 +1,17 @@
-"""Candidates and plan steps for the methods that keep the members' data: do nothing, start and repair.
+"""Planning for the recovery methods that preserve member data: no action, start and repair.
 
-- A member is started if it has its data and no fault prevents it from running. If only the user can fix the fault, a
-  manual step comes first.
+- A member is started if its data exists and no fault prevents startup. If a fault needs user intervention, a manual
+  step is added first.
 - An alarm is disarmed only after its cause is fixed, because etcd would otherwise raise it again. If the database has
   reached its quota, space is freed first on the running members and then on the newly started members.
-- Without quorum, a voter that restarted on an empty disk is stopped before the other members start. It has lost the
-  writes that it acknowledged, so its vote could elect a lagging leader and discard committed data.
-- Members that never started join last, one at a time. Two members that join together wait for each other forever.
+- Without quorum, a voter that restarted on an empty disk is stopped before the other members start. It has lost
+  acknowledged writes, so its vote could elect a lagging leader and discard committed data.
+- Unstarted members join last, one at a time, because concurrent joins deadlock.
 - If a member's address changes, it can still reach its peers, but they cannot reach it. Updating the member list
-  requires quorum, so a new cluster is needed if all addresses have changed (`domain/recovery/assessment.py`). A learner
-  is replaced instead of updated. Up to etcd 3.6, `member update` turns a learner into a voter that never votes
-  (`domain/health/membership.py`).
-- After the members are running, the plan takes a snapshot before it tests Kubernetes.
+  requires quorum, so a new cluster is needed if all addresses have changed (`domain/recovery/assessment.py`).
+- Learners are replaced instead of updated. In etcd 3.6 and earlier, `member update` lists a learner as a voter without
+  promoting it in Raft (`domain/health/membership.py`).
+- Once the members are running, the plan takes a snapshot and then tests Kubernetes.
 """
 
 from __future__ import annotations
@@ -200,11 +200,11 @@ def _has_reached_quota(assessment: Assessment, started: Sequence[MemberAssessmen
 
 
 def _members_needing_manual_fix(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the members that have a fault that only the user can fix.
+    """Return the members that need manual repair.
 
     The result can include running members. For example, a member with an expired certificate keeps working until it has
     to reconnect. A member that has lost its data is included only if it is configured with `--force-new-cluster`,
-    because that flag harms the other members.
+    because that flag endangers the rest of the cluster.
     """
     return [
         m

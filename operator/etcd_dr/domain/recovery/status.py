@@ -1,10 +1,9 @@
 """Derive the progress of a recovery from its journal and the cluster's recovery lock.
 
-`RecoveryStatus` is the detailed view for users. `MonitoredRecovery` is the summary for a process that polls a recovery
-without running it:
+`RecoveryStatus` is the detailed view for users. `MonitoredRecovery` is a summary for monitoring:
 
 - The state stays `failed` until the recovery is resumed or aborted, even if parallel steps finish later.
-- The state is `locked` if a recovery holds the lock but never started or is already over. Such a lock needlessly blocks
+- The state is `locked` if a recovery holds the lock but never started or has already finished. This stale lock blocks
   other recoveries.
 - This module does not read the clock. Callers use `changed_at` to detect a stalled recovery.
 """

@@ -23,8 +23,8 @@ CurrentOrNewMember = MemberAssessment | NewMember
 class StepList(list[steps.Step]):
     """Builds the list of steps for a recovery plan.
 
-    Each added step is assigned an ID and a phase, and is adapted to the cluster's platform. In methods that have a
-    `through` parameter, it lists the running members to which the step can send its request.
+    Each step is assigned an ID and a phase, and is adapted to the cluster's platform. The `through` parameters list the
+    running members that can handle a step's request.
     """
 
     def __init__(self, assessment: Assessment, *, takes_snapshots: bool = True) -> None:

@@ -1,11 +1,11 @@
 """The step types of a recovery plan.
 
-- A step and its plan contain all inputs, so no decisions are made during execution. Paths on the nodes are derived from
+- All inputs are fixed during planning, so no decisions are made during execution. Paths on the nodes are derived from
   the recovery ID (`aside_suffix`), so a resumed run finds the files of the previous run.
-- Every step checks the current state before it acts, so it can be retried after an interruption at any point.
+- Every step checks the current state before it acts, so it can be retried after any interruption.
 - Phases run in order. The steps within a phase are independent and may run in parallel.
-- Step kinds and fields are part of the stored format, so existing plans must remain readable. The default texts of a
-  class apply only to new steps. A stored plan keeps the texts that the user confirmed.
+- Step kinds and fields are part of the stored format and must stay backward compatible. Changing a step's default
+  description affects only new plans. Stored plans keep the wording that the user confirmed.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class NodeStep(PlanStep):
 
 
 class Preflight(PlanStep):
-    """Check permissions, tools and disk space, and that the plan is still current. This step is read-only."""
+    """Check permissions, tools, disk space and the plan's validity. This step is read-only."""
 
     kind: Literal["preflight"] = "preflight"
     title: str = "run preflight checks"
@@ -434,10 +434,10 @@ class PromoteLearner(MemberStep):
 
 
 class AwaitMembersStep(MemberStep):
-    """Base class for steps that wait until members serve requests and vote.
+    """Base class for steps that wait until members are voters and can serve requests.
 
-    `may_be_absent` lists the IDs or names of the members that this plan does not recover. These members are allowed to
-    be unreachable or to remain learners.
+    `may_be_absent` lists the IDs or names of the members that this plan does not recover. These members may be
+    unreachable or remain learners.
     """
 
     may_be_absent: tuple[str, ...] = ()
@@ -467,7 +467,7 @@ class AwaitCluster(AwaitMembersStep):
 
 
 class TalosAwaitMembers(AwaitMembersStep):
-    """Wait for the nodes to join the cluster. Talos adds and promotes them one learner at a time."""
+    """Wait for the nodes to join. Talos adds them as learners and promotes them one at a time."""
 
     kind: Literal["talos-await-members"] = "talos-await-members"
     title: str = "wait for {nodes} to join the cluster"
@@ -534,7 +534,7 @@ class DefragmentMember(MemberStep):
 class DisarmAlarms(MemberStep):
     """Disarm alarms that were restored with the data or whose cause has been fixed.
 
-    Talos can only disarm all alarms at once, so the step fails on Talos if an alarm of another type is active.
+    Talos cannot disarm alarms individually, so the step fails on Talos if any other type of alarm is active.
     """
 
     etcd_only_fields = ("alarms",)
@@ -692,9 +692,9 @@ class TalosReboot(NodeStep):
 class RestartKubelet(NodeStep):
     """Restart a kubelet to clear its cached state.
 
-    The restart also resets two delays: the backoff for containers that kept crashing while etcd was down, and the 30 s
-    interval between attempts to reconnect to the API server. kube-apiserver does not need a similar step, because the
-    recovery has already restarted it.
+    This also resets the backoff for containers that crash-looped while etcd was down, and skips the 30 s wait before
+    the kubelet reconnects to the API server. There is no equivalent step for kube-apiserver, because the recovery has
+    already restarted it.
     """
 
     kind: Literal["restart-kubelet"] = "restart-kubelet"
@@ -706,8 +706,8 @@ class RestartKubelet(NodeStep):
 class RemoveAddresses(PlanStep):
     """Delete stale API server addresses that have no lease and would therefore never expire.
 
-    API servers use these addresses to discover each other, so this step runs while they are all stopped. `keys` lists
-    the etcd keys of the addresses. A key is skipped if it has been updated in the meantime.
+    API servers use these addresses to discover each other, so this step runs while all API servers are stopped. `keys`
+    lists the etcd keys to delete. A key is skipped if it has since been updated.
     """
 
     kind: Literal["remove-addresses"] = "remove-addresses"
@@ -722,10 +722,10 @@ class RemoveAddresses(PlanStep):
 
 
 class StartFirstApiServer(PlanStep):
-    """Start the control plane on one node before the others, and run a test pod.
+    """Start the control plane on a single node first, and run a test pod.
 
-    If this step does not succeed by its deadline, the recovery continues anyway, because later steps repeat the same
-    actions and checks.
+    If this step does not succeed in time, the recovery continues, because later steps repeat the same actions and
+    checks.
     """
 
     kind: Literal["start-ahead"] = "start-ahead"
@@ -742,7 +742,7 @@ class StartFirstApiServer(PlanStep):
 
 
 class AwaitApiServer(NodeStep):
-    """Wait until the node's kube-apiserver is ready, then expire the leader leases of the stopped components.
+    """Wait until the node's kube-apiserver is ready, then expire stale leader election leases.
 
     The recovery restarts kube-scheduler and kube-controller-manager along with the etcd clients. Their old leases are
     part of the restored data and would delay leader election by 15 s.
@@ -804,9 +804,9 @@ class TakeSnapshot(PlanStep):
 class ManualStep(PlanStep):
     """A step that the user must perform, because etcd-dr cannot control the node or a decision is required.
 
-    `instruction` is a hint whose first sentence states the task. Plans from earlier releases use the single-line format
-    `TASK: COMMAND`. The recovery shows the instruction and waits for confirmation. Without a terminal, the recovery
-    stops at this step, and `recover resume` continues with the next step.
+    The first sentence of `instruction` states the task. Plans from earlier releases use the single-line format `TASK:
+    COMMAND`. An interactive recovery shows the instruction and waits for confirmation. A non-interactive recovery stops
+    here, and `recover resume` continues from the next step.
     """
 
     kind: Literal["by-hand"] = "by-hand"

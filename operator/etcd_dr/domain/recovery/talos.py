@@ -1,15 +1,15 @@
 """Recovery candidates and plan steps for Talos, whose nodes have a machine API but no shell.
 
 - Starting etcd requires a reboot, and data is wiped instead of moved aside. To create a cluster, one node is
-  bootstrapped from a snapshot, and the other nodes join automatically.
-- A wipe cannot be undone, so all data is first copied from the nodes. A cluster that has quorum is never wiped.
-- Machines of type `init` are rejected, because Talos would ignore the snapshot and bootstrap an empty cluster. Workers
-  are rejected because they do not run etcd.
-- Talos restores with an empty token, so IDs depend only on the peer URLs, and no old member data may remain. A node
-  that cannot be inspected blocks a new cluster until the user declares it lost.
-- Nodes with different member lists may belong to two clusters. In that case, no node is wiped, and the user decides.
-- Talos in a container cannot wipe or reboot its node (Talos Docker guide, "Caveats"), so the user gets equivalent
-  manual steps.
+  bootstrapped from a snapshot, and the others join automatically.
+- A wipe cannot be undone, so all data is backed up first. A cluster that has quorum is never wiped.
+- `init` machines are rejected, because Talos would ignore the snapshot and bootstrap an empty cluster. Workers are
+  rejected because they do not run etcd.
+- Talos restores with an empty cluster token, so IDs depend only on the peer URLs. All old member data must therefore be
+  wiped. If a node cannot be inspected, the user must declare it lost before a new cluster is created.
+- If the member lists differ, the nodes may belong to two clusters, so none is wiped and the user must intervene.
+- Talos in a container cannot wipe or reboot its node (Talos Docker guide, "Caveats"), so manual steps are shown
+  instead.
 """
 
 from __future__ import annotations
@@ -242,13 +242,12 @@ def choose_bootstrap_member(
 
 
 def _sort_for_bootstrap(members: Sequence[NewMember]) -> list[NewMember]:
-    """Sort the members by address, then move the member with the lowest address to the end.
+    """Sort the members by address, then move the first member to the end.
 
-    This order makes nodes join faster. In Talos 1.13 and earlier, a joining node asks to be promoted by contacting each
-    address in ascending order. It waits 45 s after each address where etcd is not running, such as a load balancer or a
-    node that has not joined yet (siderolabs/talos#14097). Its first request always fails, because the node is not yet
-    ready for promotion. Ideally, the first joining node therefore sends that request to itself and the second request
-    to the bootstrapped node.
+    This order speeds up joining. In Talos 1.13 and earlier, a joining node requests promotion from each address in
+    ascending order. It waits 45 s whenever an address is not running etcd, such as a load balancer or a node that has
+    not joined yet (siderolabs/talos#14097). The first request always fails, because the node is not ready for
+    promotion. It is therefore fastest if the first node to join contacts itself and then the bootstrapped node.
     """
 
     def address(member: NewMember) -> tuple[int, int, str]:

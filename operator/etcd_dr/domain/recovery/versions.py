@@ -16,7 +16,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 @dataclass(frozen=True, slots=True)
 class VersionCompatibility:
-    """The result of a version check. `server` is the lowest version on the new cluster's nodes, if known."""
+    """The result of a version check. `server` is the oldest etcd version in the new cluster, if known."""
 
     server: EtcdVersion | None
     note: str = ""

@@ -187,9 +187,8 @@ class VolumeReservation:
     def _find_rebootstrapped_members(self) -> list[MemberAssessment]:
         """Return the members that bootstrapped the cluster again after a majority of the voters got new PVCs.
 
-        New PVCs alone do not prove that this happened, so two other cases are ruled out. Members that were replaced one
-        at a time are recognized by their new IDs. A cluster that was restored from a snapshot is recognized by having
-        more revisions than Raft log entries.
+        New PVCs can also result from a rolling replacement or a snapshot restore, so both are excluded. Replaced
+        members have new IDs, and a restored cluster has more revisions than Raft log entries.
         """
         assessment = self._assessment
         pods = {volume.pod for volume in self._usable}
@@ -263,7 +262,7 @@ class VolumeReservation:
         ]
 
     def _ambiguities(self, volume: ReleasedVolume) -> Iterator[str]:
-        """Yield the reasons why this may not be the member's most recent volume."""
+        """Yield reasons why `volume` might not have the member's latest data."""
         report = self._report
         released_at = volume.released_at
         if others := [other for other in self._usable if other.claim == volume.claim and other != volume]:
@@ -302,9 +301,7 @@ class VolumeReservation:
 
     @property
     def _stored_revision(self) -> int:
-        """The revision of the last verified snapshot from before the PVCs were lost, or 0 if there is no such
-        snapshot.
-        """
+        """The revision of the last verified snapshot taken before the PVCs were lost, or 0 if none exists."""
         until = max((volume.released_at for volume in self.selected_volumes if volume.released_at), default=None)
         snapshots = snapshots_for_cluster(self._situation.snapshots, self._assessment.known_cluster_ids)
         last = [
@@ -504,9 +501,9 @@ class VolumeReservation:
         )
 
     def takes_precedence_over(self, other: Candidate) -> bool:
-        """Return whether reattaching Released volumes takes precedence over the candidate `other`.
+        """Return whether reattaching Released volumes takes precedence over the recovery method `other`.
 
-        If it does, `other` must not be recommended, because the volumes may contain newer data.
+        If so, do not recommend `other`, because the volumes may contain newer data.
         """
         if self._report.volumes.failure is not None:
             return other.way is RecoveryMethod.RESTORE
@@ -710,9 +707,9 @@ def _may_be_rebootstrapped(member: MemberAssessment) -> bool:
 
 
 def find_volume_problems(step: steps.CheckVolumes, data_by_node: Mapping[str, DataState]) -> dict[str, str]:
-    """Check the data on the reattached volumes, and return the problems found, keyed by node.
+    """Check the data on the reattached volumes, and return any problems by node.
 
-    etcd must not be started on a node that has a problem.
+    Do not start etcd on the affected nodes.
     """
     peeks = {node: data.peek for node, data in data_by_node.items() if data.peek is not None}
     best = max(peeks, key=lambda node: peeks[node].revision, default=None)

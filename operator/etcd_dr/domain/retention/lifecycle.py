@@ -1,4 +1,4 @@
-"""Finds bucket lifecycle rules that delete or archive objects that the retention policy still keeps."""
+"""Finds bucket lifecycle rules that would delete or archive objects still under retention."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class LifecycleAction:
     def matches_folder(self, folder: str) -> bool:
         """Return whether the lifecycle rule's prefix could match an object in `folder`.
 
-        The names in the folder are assumed to start with a snapshot ID.
+        Assumes that every object name in it starts with a snapshot ID.
         """
         if folder.startswith(self.prefix):
             return True
@@ -66,7 +66,7 @@ class RetainedObjects:
 
 @dataclass(frozen=True, slots=True)
 class LifecycleProblem:
-    """A conflict between a lifecycle rule and the configuration, or the reason why the rules cannot be read."""
+    """A lifecycle rule that conflicts with the configuration, or a failure to read the rules."""
 
     code: str
     summary: str
@@ -101,9 +101,9 @@ def retained_changes(layout: ClusterLayout, keep: timedelta) -> RetainedObjects:
 
 
 def _max_ages(policy: RetentionPolicy, interval: timedelta | None) -> Iterator[tuple[str, timedelta]]:
-    """Yield the name of each retention setting and the maximum age of the snapshots that it keeps.
+    """Yield (name, maximum snapshot age) for each retention setting.
 
-    The oldest snapshot reaches that age just before the next scheduled snapshot is taken.
+    The maximum age is the age of the oldest retained snapshot just before the next scheduled snapshot.
     """
     rules = (
         ("keep_hourly", policy.keep_hourly, timedelta(hours=1)),

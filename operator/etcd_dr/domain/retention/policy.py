@@ -2,33 +2,31 @@
 
 These snapshots are kept regardless of the policy:
 
-- The newest `min_restore_points` verified snapshots. At least one verified snapshot is always kept.
-- Every snapshot newer than the newest verified one. If no snapshot is verified, nothing is removed.
+- The newest `min_restore_points` verified snapshots (at least one).
+- Every snapshot taken after the latest verified snapshot. If no snapshot is verified, nothing is removed.
 - The snapshots used by the last successful drill, the last complete drill and the last decryption. Their records are
   the only evidence that a recovery works.
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
-- Snapshots that are dated in the future, and imported snapshots with an incorrect date. They do not count toward any
-  rule's limit.
-- Snapshots that appear older than the newest verified one but have a higher revision in the same etcd cluster, which
-  indicates a slow clock.
+- Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
+- Snapshots with an earlier timestamp but a higher revision than the latest verified snapshot of the same etcd cluster,
+  which indicates a slow clock.
 - The verified snapshots immediately before and after a `ClusterReset`. Until the reset is resolved, the policy is
-  applied separately to the snapshots of the new cluster.
-- Snapshots that the change log needs (`domain/changes/retention.py`).
+  applied separately to the new cluster's snapshots.
+- Snapshots that the change log depends on (`domain/changes/retention.py`).
 
-A policy can keep the last N snapshots, all snapshots within a duration, and one snapshot per hour, day, ISO week, month
-or year in its time zone. An empty policy keeps everything.
+A policy can keep the last N snapshots, all snapshots up to a given age, and one snapshot per hour, day, ISO week, month
+or year in the policy's time zone. An empty policy keeps everything.
 
-- One snapshot is kept for each period. The newest verified snapshot is preferred, then the newest unverified one, and
-  then the newest damaged one. Only verified snapshots count toward the limit, so a series of failures never causes good
-  snapshots to be deleted.
-- Durations are measured backward from the newest verified snapshot. The current time is used only to detect future
-  dates, so neither an outage nor a wrong clock causes deletions.
-- If the store is too full for a new snapshot, the rules are applied as if that snapshot already existed. Each
-  count-based rule then keeps at most one snapshot fewer, even after repeated attempts.
+- Within a period, verified snapshots are preferred, then unverified, then damaged. Ties go to the newest snapshot. Only
+  verified snapshots count toward the limit, so repeated failures never cause good snapshots to be deleted.
+- Ages are relative to the latest verified snapshot. The current time is used only to detect future dates, so neither an
+  outage nor clock skew causes deletions.
+- If the store has no space for a new snapshot, the rules are applied as if that snapshot already existed. This removes
+  at most one extra snapshot per count-based rule, even after retries.
 
-Snapshots without a trusted signature never affect which trusted snapshots are kept, so an attacker cannot get a good
-snapshot deleted by adding others. To decide which untrusted snapshots to keep, the same rules are applied to all
-snapshots together.
+Snapshots without a trusted signature never affect which trusted snapshots are kept, so an attacker cannot evict a good
+snapshot by adding forged ones. Untrusted snapshots are evaluated by applying the same rules to the full set of
+snapshots.
 
 `decide_retention` is pure and idempotent. Increasing a policy's limits never causes more snapshots to be removed.
 Unreadable entries are never removed.
@@ -145,7 +143,7 @@ class RetentionDecision:
 
 @dataclass(frozen=True, slots=True)
 class RetentionPlan:
-    """The decisions to keep or remove each readable snapshot, ordered from oldest to newest."""
+    """The retention decision for each readable snapshot, oldest first."""
 
     cluster: str
     decisions: tuple[RetentionDecision, ...]
@@ -161,7 +159,7 @@ class RetentionPlan:
 
     @property
     def kept_bases(self) -> tuple[Snapshot, ...]:
-        """The retained snapshots on top of which the change log can be replayed, oldest first.
+        """The retained snapshots that can serve as a base for change log replay, oldest first.
 
         Snapshots with unreliable dates are excluded.
         """
@@ -448,7 +446,7 @@ class _CountedRule:
     bucket_of: _BucketOf
 
     def bind(self, eligible: Sequence[Snapshot]) -> _Rule:
-        """Apply this rule to `eligible`, and return a function that looks up the result for a snapshot.
+        """Apply this rule to `eligible`, and return a function that maps a snapshot to its result.
 
         `eligible` must be ordered newest first.
         """
@@ -513,9 +511,9 @@ def _preference(snapshot: Snapshot) -> int:
 
 @dataclass(frozen=True, slots=True)
 class RetentionForecast:
-    """The approximate date on which the last of a set of snapshots will be removed.
+    """An estimate of when a set of snapshots will all have expired.
 
-    If one of them is kept for more than ten years, `until` is None and `reason` explains why.
+    If any snapshot is kept for more than ten years, `until` is None and `reason` explains why.
     """
 
     until: datetime | None
@@ -579,9 +577,9 @@ def forecast_retention(
 def _simulated_times(
     policy: RetentionPolicy, *, now: datetime, then: datetime, interval: timedelta
 ) -> Iterator[datetime]:
-    """Yield the times of simulated future snapshots for a retention forecast.
+    """Yield simulated snapshot timestamps for a retention forecast.
 
-    Times that cannot affect the retention decisions at the time `then` are skipped.
+    `then` is the forecast time. Timestamps that cannot affect the result are skipped.
     """
     rules = (
         (interval, max(policy.keep_last, policy.min_restore_points)),

@@ -1,9 +1,8 @@
-"""Chooses which objects hidden by delete markers `snapshot undelete` should restore.
+"""Selects the deleted objects for `snapshot undelete` to restore.
 
-In a versioned bucket without Object Lock, etcd-dr also creates delete markers when it deletes objects on purpose. Such
-objects must stay deleted. They include removed snapshots, discarded uploads, removed pins, pruned change log segments,
-schedule slot claims and released recovery locks. Removed snapshots are recognized by their removal records, and the
-other objects by their names and deletion times.
+In a versioned bucket without Object Lock, etcd-dr's own deletions also leave delete markers, and must not be undone.
+This applies to removed snapshots, discarded uploads, removed pins, pruned change log segments, schedule slot claims and
+released recovery locks. Snapshots are identified by their removal records, and the rest by name and deletion time.
 """
 
 from __future__ import annotations
@@ -103,8 +102,8 @@ def _segments(
 ) -> Iterator[HiddenObject]:
     """Yield the deleted change log segments that should be restored.
 
-    A segment qualifies if it was deleted around the time of the first unexpected deletion, or later. It is skipped if a
-    segment in `listed` already contains the same changes.
+    Skips segments that duplicate a segment in `listed`, or that were deleted more than `_CLUSTER_DELETION_TIME` before
+    the first unexpected deletion.
     """
     hidden_segments = dict(_parse_segments(layout, hidden_objects))
     merged_into = dict(redundant_segments([*listed, *hidden_segments]))
@@ -123,9 +122,9 @@ def _segments(
 def _unexplained_deletions(
     hidden_segments: dict[Segment, HiddenObject], listed: Sequence[Segment], catalog: Catalog
 ) -> Iterator[datetime]:
-    """Yield the deletion times of change log segments that the retention policy cannot have deleted.
+    """Yield the times of change log deletions that the retention policy does not explain.
 
-    The policy always deletes the oldest segments of a recording first, and never deletes changes made after the newest
+    The policy always deletes a recording's oldest segments first, and never deletes changes made after the newest
     verified snapshot.
     """
     oldest_listed: dict[SnapshotId, SegmentName] = {}

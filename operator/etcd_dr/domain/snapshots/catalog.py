@@ -75,11 +75,11 @@ class ClusterMarker(StoredRecord):
 
 
 def find_misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> Mapping[str, Snapshot]:
-    """Find the snapshots whose dates are inconsistent with their revisions.
+    """Find snapshots whose dates are inconsistent with their revisions.
 
-    Only unreliable dates are checked: dates after `now`, and dates taken from the modification time of an imported
-    file, which may be a copy. A snapshot is misdated if an earlier snapshot with a reliable date has a higher revision.
-    The result maps the ID of each misdated snapshot to the oldest such earlier snapshot.
+    Only unreliable dates are checked: future dates, and modification times of imported files (which copying can
+    change). A snapshot is misdated if an older, reliably dated snapshot has a higher revision. The result maps each
+    misdated snapshot's ID to the oldest conflicting snapshot.
     """
     ordered = sorted(snapshots, key=attrgetter("order"))
     unreliable = [snapshot for snapshot in ordered if _has_unreliable_date(snapshot, now)]
@@ -119,7 +119,7 @@ def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) 
 
 
 def expired_external_backups(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
-    """Return the external backups that their backup tool has deleted as part of its normal rotation.
+    """Return the external backups that were deleted by normal backup rotation.
 
     `snapshots` must be ordered oldest first. A missing backup is considered expired only if it is not pinned and a
     newer backup exists. Any other missing backup must be reported as lost.
@@ -130,9 +130,11 @@ def expired_external_backups(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, .
 
 
 class NewestSnapshots(StoredRecord):
-    """Lists the signed snapshots that no manifest refers to yet. The list has one entry, unless several snapshots were
-    committed at the same time. etcd-dr rereads this record immediately before updating it, to preserve any entry that
-    another process has added."""
+    """The newest signed snapshots, which no later manifest references yet.
+
+    There is only one entry unless several snapshots were committed concurrently. etcd-dr rereads this record just
+    before updating it, to preserve entries added by other processes.
+    """
 
     version: Literal[1] = 1
     cluster: str
@@ -144,7 +146,7 @@ class NewestSnapshots(StoredRecord):
 
 
 class PastVerification(StoredRecord):
-    """The summary of a verification result that is kept after the snapshot is deleted."""
+    """A verification summary that is retained after the snapshot is deleted."""
 
     level: VerificationLevel
     result: VerificationResult
@@ -209,7 +211,7 @@ class UnreadableEntry:
 
 @dataclass(frozen=True, slots=True)
 class UncommittedEntry:
-    """A snapshot folder that has no manifest, because its upload is in progress or was interrupted."""
+    """A snapshot folder with no manifest, which indicates an ongoing or interrupted upload."""
 
     name: str
     newest_object_at: datetime
@@ -263,7 +265,7 @@ class Catalog:
 
     @cached_property
     def lost_ids(self) -> frozenset[str]:
-        """The IDs of the vanished snapshots whose manifest is missing, rather than unsigned or unreadable."""
+        """The IDs of snapshots in `vanished` that have no manifest file at all."""
         present_ids = {entry.summary.id for entry in self.all_snapshots} | {entry.name for entry in self.unreadable}
         return frozenset(snapshot.snapshot_id for snapshot in self.vanished) - present_ids
 
@@ -324,7 +326,7 @@ class Catalog:
 
     @cached_property
     def drills(self) -> tuple[tuple[Snapshot, Verification], ...]:
-        """Pairs of a snapshot and its latest restore drill result, with the most recent drill first."""
+        """(snapshot, latest drill result) pairs, most recent drill first."""
         drills = [(snapshot, drill) for snapshot in self.snapshots if (drill := snapshot.drill)]
         return tuple(sorted(drills, key=lambda pair: pair[1].at, reverse=True))
 

@@ -1,4 +1,4 @@
-"""Warnings, called cautions, about snapshots that are intact but are probably the wrong ones to restore."""
+"""Warnings about snapshots that are intact but probably should not be restored."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Caution:
 
 
 def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
-    """Return warnings about snapshots that are probably the wrong ones to restore, keyed by snapshot ID.
+    """Return warnings about snapshots that probably should not be restored, keyed by snapshot ID.
 
     `snapshots` must be ordered oldest first.
     """

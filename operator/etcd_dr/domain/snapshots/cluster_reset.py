@@ -41,10 +41,10 @@ It is needed because etcd does not read the two values atomically.
 
 @dataclass(frozen=True, slots=True)
 class ClusterReset:
-    """An event in which the cluster was bootstrapped again without its data.
+    """Records that the cluster was re-bootstrapped without its data.
 
     `last` is the last verified snapshot before the reset, and `first` is the first one after it. `resolved_by` is the
-    first snapshot taken after the data was recovered or the new cluster was accepted.
+    first snapshot taken after the data was recovered or the user accepted the new cluster.
     """
 
     last: Snapshot
@@ -76,7 +76,7 @@ class ClusterReset:
 
 
 def find_resets(snapshots: Iterable[Snapshot]) -> tuple[ClusterReset, ...]:
-    """Return the resets in a chronological sequence of snapshots. Only the last reset can be unresolved."""
+    """Find cluster resets in snapshots sorted by time. Only the most recent reset can be unresolved."""
     resets: list[ClusterReset] = []
     good: Snapshot | None = None
     previous: Snapshot | None = None
@@ -128,11 +128,11 @@ def newest_good(snapshots: Sequence[Snapshot]) -> Snapshot | None:
 def is_from_reset_cluster(
     good: Snapshot | None, reset: ClusterReset | None, *, cluster_id: int, revision: int, entries: int | None
 ) -> bool:
-    """Return whether a database belongs to a cluster that was bootstrapped again without its earlier data.
+    """Return whether a database comes from a cluster that was re-bootstrapped with no data.
 
-    `good` is a snapshot that contains the earlier data. `reset` is the catalog's unresolved reset, if any, and
-    `entries` is the database's applied Raft index. If a cluster was restored long ago and has not been backed up since,
-    it cannot be distinguished from a cluster that was reset.
+    `good` is a snapshot of the original data. `reset` is a previously detected reset that is still unresolved, if any.
+    `entries` is the database's applied Raft index. A cluster that was restored long ago and has not been backed up
+    since is indistinguishable from a reset cluster.
     """
     if good is None or good.summary.is_imported or _is_restored(revision, entries):
         return False
@@ -148,7 +148,7 @@ def is_from_reset_cluster(
 def _is_restored(revision: int, entries: int | None) -> bool:
     """Return whether a database was restored from a snapshot.
 
-    A restored database has fewer Raft entries than would be needed to reach its revision.
+    A restored database has too few Raft entries to account for its revision.
     """
     return written_range(revision, entries=entries).after > INITIAL_REVISION
 
@@ -161,9 +161,9 @@ def _resolves_reset(snapshot: Snapshot, reset: ClusterReset) -> bool:
 def _has_fewer_keys(snapshot: Snapshot, other: Snapshot) -> bool:
     """Return whether `snapshot` has significantly fewer keys than `other`.
 
-    Kubernetes Events are excluded from the comparison if both snapshots record how many they contain. If the
-    `kube-system` namespace shows that the snapshots come from different Kubernetes clusters, any decrease is
-    significant, because even a new cluster has hundreds of keys.
+    Kubernetes Events are excluded if both snapshots have an Event count. If the snapshots come from different
+    Kubernetes clusters (identified by `kube-system`), any decrease is significant, because even a new cluster has
+    hundreds of keys.
     """
     keys = snapshot.non_event_keys
     other_keys = other.non_event_keys
@@ -190,7 +190,7 @@ def is_confirmed(snapshot: Snapshot) -> bool:
 
 
 def _are_different_clusters(snapshot: Snapshot, other: Snapshot) -> bool:
-    """Return whether the two snapshots are external backups that different clusters wrote to one location."""
+    """Return whether the two snapshots are external backups of different clusters."""
     if snapshot.summary.external_file is None or other.summary.external_file is None:
         return False
     return have_no_member_in_common(snapshot.summary.external_topology, other.summary.external_topology)

@@ -50,10 +50,10 @@ EXTERNAL_TOOL_HINT = hint(
 
 @dataclass(frozen=True, slots=True)
 class BackupEvaluation:
-    """The result of one check of a cluster's backups.
+    """The result of a single backup check.
 
-    `limit` is the threshold that `age` was compared with. `code` is the finding code, which is set only if it is the
-    same for all callers. `snapshot_ids` lists the affected snapshots, newest first.
+    `limit` is the threshold for `age`. `code` is the finding code, or empty if the caller chooses it. `snapshot_ids`
+    lists the affected snapshots, newest first.
     """
 
     severity: Severity
@@ -96,7 +96,7 @@ def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
 
 
 def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | None:
-    """Return a finding if the newest verified snapshot is dated in the future, or None if it is not."""
+    """Return a finding if the newest verified snapshot has a future timestamp."""
     newest = catalog.newest_verified
     if newest is None or not is_in_future(newest.summary.taken_at, now=now):
         return None
@@ -125,7 +125,7 @@ def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | Non
 
 
 def is_catching_up(resumed_at: datetime, *, now: datetime, interval: timedelta | None, failures: int) -> bool:
-    """Return whether the schedule resumed so recently that its first snapshot may still be pending.
+    """Return whether the schedule has just resumed and its first snapshot may still be pending.
 
     Alerts about snapshot age are suppressed during this period.
     """
@@ -147,7 +147,7 @@ def evaluate_age(
 ) -> BackupEvaluation:
     """Evaluate the age of the newest verified snapshot.
 
-    `interval` is the longest time between two runs, or None if no schedule is known.
+    `interval` is the longest gap between scheduled snapshots, or None if unknown.
     """
     age = time_since(taken_at, now=now)
     if age is None:

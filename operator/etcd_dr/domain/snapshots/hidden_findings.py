@@ -13,7 +13,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
-    """Return a finding if snapshots are hidden by delete markers, or if the check for them failed."""
+    """Return a finding if snapshots are hidden by delete markers, or if that check failed."""
     if catalog.hidden_check_failure is not None:
         return evaluate_check_failure(catalog.hidden_check_failure)
     if not catalog.hidden:

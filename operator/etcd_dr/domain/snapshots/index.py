@@ -66,7 +66,7 @@ class BlockSizes(StoredRecord):
 
 
 class IndexHead(StoredRecord):
-    """The header of the `index` object, stored as its first line. The rest of the object contains the blocks."""
+    """The header of the snapshot index, stored as the first line of the `index` object."""
 
     version: Literal[1] = 1
     at: AwareDatetime
@@ -153,7 +153,7 @@ class CatalogIndex:
 
     @classmethod
     def of(cls, head: IndexHead, body: memoryview, *, subject: str) -> CatalogIndex | None:
-        """Parse a stored index, or return None if it has an incorrect digest or a different schema.
+        """Parse a stored index, or return None on a digest or schema mismatch.
 
         Raises ManifestInvalid if the entries cannot be parsed.
         """
@@ -171,7 +171,7 @@ class CatalogIndex:
 def can_be_indexed(records: SnapshotRecords) -> bool:
     """Return whether the records can be written to the index and read back unchanged.
 
-    This can fail if a record was edited to contain a value that strict JSON does not allow, such as NaN or an unpaired
+    Returns False if an edited record contains a value that strict JSON does not allow, such as NaN or an unpaired
     surrogate.
     """
     try:
@@ -205,10 +205,10 @@ def _damaged_index_error(subject: str) -> ManifestInvalid:
 
 @cache
 def _schema_fingerprint() -> str:
-    """Return a hash of the fields of all types that are stored in the index.
+    """Return a hash of the index schema.
 
-    Each release omits unknown fields when it writes the index. Another release can therefore use that index only if it
-    defines the same fields.
+    Unknown fields are dropped when the index is written, so two etcd-dr releases can share an index only if their
+    schemas match.
     """
     names = [*_schema_names(IndexEntry), *_schema_names(SnapshotRecords)]
     return hashlib.sha256("\n".join(names).encode()).hexdigest()[:16]

@@ -60,11 +60,10 @@ class KeyFileProblem:
 
 
 def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()) -> KeyFileProblem | None:
-    """Return the problem with a snapshot's key files, or None if the decryption tests found no problem.
+    """Describe why a snapshot's key files failed the decryption tests, or return None if they passed.
 
-    `others` contains the manifests of other snapshots, newest first, which are searched for a working key file. The
-    advice in the result must never cause the user to restart an API server, because the only copy of the key may be in
-    that server's memory.
+    The manifests in `others` (newest first) are searched for a working key file. The hint must never lead the user to
+    restart an API server, which may hold the only copy of the key in memory.
     """
     failing = _failing_files(trials)
     if not failing:
@@ -108,10 +107,10 @@ def newest_key_file_problem(catalog: Catalog) -> KeyFileProblem | None:
 
 
 def _failing_files(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
-    """Return the test results of the key files that fail to decrypt some objects, at most one per node.
+    """Return the results for key files that cannot decrypt every object, at most one per node.
 
-    On each node, only the file that decrypts the most objects is considered. If an API server is known to use some of
-    the node's files, the other files are ignored, because unused copies do not have to work.
+    Each node is represented by the file that decrypts the most objects. Files known to be in use by an API server take
+    precedence, because unused copies do not have to work.
     """
     by_origin: dict[str, list[KeyFileTrial]] = {}
     for trial in trials:

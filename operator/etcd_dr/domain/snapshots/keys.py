@@ -1,11 +1,10 @@
 """Determines which age keys are still needed to decrypt the stored snapshots and their companion files.
 
-The available age identities (private keys) are matched to snapshots by their public keys. If an identity uses a
-passphrase or a plugin, its public key may be unknown. In that case, a required key is reported as unknown instead of
-missing.
+Available identities (private keys) are matched to snapshots by public key. An identity that uses a passphrase or plugin
+may not expose its public key. In that case, unmatched keys are reported as unknown instead of missing.
 
-If no identities are available, as in the operator, the user is assumed to have the key for the configured recipients.
-If no recipients are configured either, the user is assumed to have the key for the newest snapshot.
+If no identities are available (in the operator, for example), the user is assumed to have the key for the configured
+recipients. If no recipients are configured, the user is assumed to have the key for the newest snapshot.
 
 Avoid slow imports in this module, because `snapshot list` loads it.
 """
@@ -40,10 +39,10 @@ NO_KEYS = AvailableKeys()
 
 @dataclass(frozen=True, slots=True)
 class NeededKey:
-    """An additional private key that is needed to decrypt some of the snapshots.
+    """An additional private key that is required to decrypt some snapshots.
 
-    The key of any one of `recipients` is sufficient. `snapshot_ids` are ordered oldest first. `is_available` is None if
-    the key's availability cannot be determined.
+    Any private key that matches an entry in `recipients` is sufficient. `snapshot_ids` is ordered oldest first.
+    `is_available` is None if unknown.
     """
 
     recipients: tuple[str, ...]

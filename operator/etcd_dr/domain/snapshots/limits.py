@@ -36,9 +36,9 @@ class SnapshotLimits:
     """Whether the manifest of an encrypted snapshot may list the largest namespaces and key prefixes."""
 
     def with_copy_hashing(self, *, is_enabled: bool) -> SnapshotLimits:
-        """Return a copy of these limits for platforms where hashing a member requires downloading its database.
+        """Return limits for platforms where a member's database must be downloaded to compute its hash.
 
-        With the new limits, at most one member is hashed.
+        At most one member's hash is computed.
         """
         return replace(self, hash_live_members=self.hash_live_members and is_enabled, hashed_by="copy", witness_count=1)
 

@@ -215,7 +215,7 @@ def have_no_member_in_common(members: Iterable[TopologyMember], other_members: I
 def member_identifiers(topology: Iterable[TopologyMember]) -> Iterator[tuple[str, str]]:
     """Yield the IDs, names and peer URLs of the members.
 
-    A recovery never changes all of these identifiers, so they can be used to recognize the cluster afterward.
+    At least one of these survives any recovery, so they can be used to recognize the cluster afterward.
     """
     for member in topology:
         yield "id", member.id
@@ -239,9 +239,7 @@ class SourceFacts(StoredRecord):
 
 
 class ExternalBackupLocation(StoredRecord):
-    """A backup file that another tool wrote. etcd-dr monitors the file in its original location (see
-    docs/how-to/monitor-external-backups.md).
-    """
+    """Another tool's backup file, monitored in place (see docs/how-to/monitor-external-backups.md)."""
 
     store: str
     """The URL of the store that contains the file, for display only."""
@@ -253,7 +251,7 @@ class ExternalBackupLocation(StoredRecord):
 
 
 class EarlierSnapshot(StoredRecord):
-    """A signed manifest's reference to a snapshot that was in the store when that manifest was committed."""
+    """An entry in a signed manifest that identifies a snapshot already in the store at commit time."""
 
     id: str
     digest: str
@@ -263,7 +261,7 @@ class EarlierSnapshot(StoredRecord):
 
 
 class LatePeriod(StoredRecord):
-    """A period in which changes did not reach the store. No write after `since` was stored before `until`."""
+    """A delay in uploading changes. Writes made after `since` were not stored before `until`."""
 
     since: AwareDatetime
     until: AwareDatetime
@@ -386,16 +384,15 @@ class Manifest(StoredRecord):
         return SAFETY_LABEL in self.labels
 
     def belongs_to(self, members: Collection[int], *, raft_index: int, at: datetime) -> bool:
-        """Return whether the snapshot belongs to the cluster that currently has the given member IDs.
+        """Return whether the snapshot belongs to the cluster with the given member IDs.
 
-        Two matching IDs are sufficient, because the ID of an added member depends on when it joined. One match is not
-        sufficient, because the first member's ID is derived from its address, which an unrelated cluster could also
-        use. If only one ID matches, the snapshot must also be recent, and the cluster's Raft index must be at least the
-        snapshot's revision.
+        Two matching IDs are sufficient, because an added member's ID is derived from its join time. A single match
+        could be a coincidence, because the first member's ID is derived from its address. In that case, the snapshot
+        must also be recent, and the cluster's Raft index must be at least the snapshot's revision.
 
-        The Raft index check fails after a revision bump, so the user must then confirm the cluster's identity.
-        Comparing against the snapshot's Raft index instead would be unsafe, because a restored cluster has such a low
-        index that any other cluster would soon exceed it.
+        That comparison fails after a revision bump, so the user must then confirm the cluster's identity. Using the
+        snapshot's Raft index instead would be unsafe, because a restore resets the index, and an unrelated cluster
+        would soon exceed it.
         """
         common = {member.id for member in self.topology} & set(map(format_etcd_id, members))
         if len(common) != 1:

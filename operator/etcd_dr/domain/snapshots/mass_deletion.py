@@ -1,14 +1,13 @@
 """Detects mass deletions by comparing counts of live keys.
 
-- Only a sudden drop in the key count is reported. The drop must reach both a minimum percentage and a minimum number of
-  keys within a time window.
-- Kubernetes Events are excluded from the counts, because they expire in large batches. A snapshot is ignored if its
-  Events were not counted.
-- Two counts are compared only if they belong to the same cluster history. A different cluster ID, a lower term or
-  revision, or a revision bump indicates a new history. Compaction does not affect live keys.
-- After the operator restarts, its first count is compared with the count in the newest verified snapshot. If the
-  operator has no permission to count keys, it only compares snapshots with each other.
-- A mass deletion is recorded by pinning a snapshot in the store, so that every process can see it. The user
+- Only a sudden drop in the key count is reported. The drop must reach both a relative and an absolute threshold within
+  a time window.
+- Kubernetes Events are excluded, because they expire in large batches. Snapshots without an Event count are ignored.
+- Counts are not compared across a change of cluster ID, a decrease in term or revision, or a revision bump, because
+  these start a new cluster history. Compaction does not affect live keys.
+- After a restart, the operator uses the newest verified snapshot as its baseline. If the operator lacks permission to
+  count keys, it compares only snapshots.
+- A mass deletion is recorded by pinning a snapshot in the store, which makes it visible to every process. The user
   acknowledges the deletion by removing the pin.
 """
 
@@ -35,9 +34,8 @@ _MAX_SNAPSHOT_AGE = timedelta(days=1)  # A drop since an older snapshot may have
 class MassDeletionThresholds:
     """The thresholds for mass-deletion detection.
 
-    A drop is a mass deletion if at least `fall_percent` percent of the keys and at least `min_keys` keys disappear
-    within a time window. `within` is the length of that window. `hold` is how long the deletion is reported, unless the
-    user acknowledges it earlier.
+    A mass deletion is detected when the key count drops by at least `fall_percent` percent and at least `min_keys`
+    during the time window `within`. `hold` is how long to keep reporting an unacknowledged deletion.
     """
 
     fall_percent: float = 30.0
@@ -136,8 +134,7 @@ def last_snapshot_before_drop(
 ) -> Snapshot | None:
     """Return the newest verified snapshot that still contains the keys lost in a mass deletion.
 
-    If there is no such snapshot, returns the newest verified snapshot taken before the deletion was detected. Returns
-    None if that does not exist either.
+    Falls back to the newest verified snapshot taken before the deletion was detected. Returns None if neither exists.
     """
     verified = [
         snapshot for snapshot in reversed(catalog.snapshots) if snapshot.is_verified and snapshot.taken_at <= drop.at
@@ -217,7 +214,7 @@ def find_unacknowledged_deletion(catalog: Catalog, *, hold: timedelta, now: date
 
 
 def is_another_history(earlier: KeyReading, later: KeyReading) -> bool:
-    """Return whether the readings come from different clusters, or a recovery took place between them."""
+    """Return whether two samples come from different clusters or are separated by a recovery."""
     if later.cluster_id != earlier.cluster_id:
         return True
     if later.revision < earlier.revision or later.raft_term < earlier.raft_term:
@@ -228,9 +225,9 @@ def is_another_history(earlier: KeyReading, later: KeyReading) -> bool:
 def _is_bumped(reading: KeyReading, revision: int, *, applied_index: int | None, elapsed: timedelta) -> bool:
     """Return whether a restore appears to have bumped the revision.
 
-    A bump makes the revision grow far more than the Raft index. The reading's index comes from the previous health
-    check and misses later writes, so a difference of less than half of `MIN_BUMP` is tolerated. If the index is
-    unknown, a large increase of the revision in a short time counts as a bump.
+    A bump increases the revision far more than the Raft index. The index comes from the previous health check and may
+    be stale, so differences below `MIN_BUMP / 2` are ignored. If the index is unknown, a sudden large jump in the
+    revision is treated as a bump.
     """
     revisions = reading.revision - revision
     if reading.applied_index is None:

@@ -1,19 +1,19 @@
-"""Chooses the member that serves a snapshot, and the members that the snapshot is verified against.
+"""Selects the member to take a snapshot from, and the members to verify it against.
 
-The source is chosen as follows:
+The source member is selected as follows:
 
 1. A candidate must be configured, reachable, part of the expected cluster and free of CORRUPT alarms. A learner needs
    etcd 3.4.28, 3.5.0 or later. A member with several endpoints counts once.
-2. With quorum, a candidate must have reached the quorum's revision, so that the snapshot contains every write that was
-   acknowledged before it started (etcd #14412). To minimize the impact, learners are preferred, then followers, then
-   the leader. Ties keep the configured order.
+2. With quorum, a candidate must have caught up with the cluster's revision, so that the snapshot contains all
+   previously acknowledged writes (etcd #14412). To minimize the impact, learners are preferred, then followers, then
+   the leader. Ties are broken by configuration order.
 3. Without quorum, the member with the highest applied index is used, with a warning.
-4. A member that the user specified overrides rules 2 and 3, with a warning.
-5. A gRPC proxy is the last choice, because the member that it forwards to is unknown.
+4. If the user specifies a member, rules 2 and 3 are bypassed, with a warning.
+5. A gRPC proxy is the last choice, because its backend member is unknown.
 
-HashKV blocks a member's reads and writes (`hashByRev` in etcd's mvcc), and learners reject it. Other followers are
-queried first, because an independent replica is the best evidence. The source comes next, and the leader is the last
-resort. For a large database, only one follower is queried.
+Verification uses HashKV, which blocks a member's reads and writes (`hashByRev` in etcd's mvcc). Learners reject it.
+Followers other than the source are queried first, because they hold independent copies. The source is tried next, and
+the leader last. For a large database, only one follower is queried.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ class SourceRole(IntEnum):
 class ObservedMember:
     """The result of querying one endpoint. Either `status` or `failure` is set.
 
-    `revision` is the highest revision in the member's status or read responses. An endpoint that was discovered instead
-    of configured can be used for verification, but not as a snapshot source.
+    `revision` is the highest revision that the member reported. Automatically discovered endpoints are used only for
+    verification, never as a snapshot source.
     """
 
     endpoint: str
@@ -82,9 +82,9 @@ class ObservedMember:
         return self.status is not None and self.status.via_proxy
 
     def as_proxy(self) -> ObservedMember:
-        """Return a copy of this result that is marked as a proxy and has no member identity.
+        """Return a copy with the proxy flag set and the member identity cleared.
 
-        The identity is removed because a proxy may forward the next request to a different member.
+        A proxy may forward each request to a different member.
         """
         status = replace(self.status, member_id=0, is_learner=False, via_proxy=True) if self.status else None
         return replace(self, status=status, member=None)
@@ -223,7 +223,7 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, lag_reason
 def _progress(observed: ObservedMember) -> str:
     """Describe the member's revision or Raft index, or return an empty string if both are unknown.
 
-    Talos does not report revisions, and old Talos versions also hide the index from some roles.
+    Talos does not report revisions. Older versions also hide the index from some API roles.
     """
     if observed.revision or observed.status is None:
         return f"revision {observed.revision}"
@@ -234,9 +234,9 @@ def _progress(observed: ObservedMember) -> str:
 class Witnesses:
     """The members whose HashKV results are used to verify a snapshot.
 
-    The members are queried in order until the number of usable hashes reaches `wanted`. `last_resort` is the leader,
-    which is queried only if the other members return too few hashes. If the database is large, the leader is listed in
-    `skipped_leader` and is not queried, because hashing would block writes for seconds. `needs_another` is true if a
+    `wanted` is the number of usable hashes to collect, and members are queried in order. `last_resort` is the leader,
+    which is queried only if more hashes are needed. For large databases, the leader is skipped and recorded in
+    `skipped_leader`, because hashing would block writes for several seconds. `needs_another` is true if at least one
     hash must come from a member other than the snapshot's source.
     """
 
@@ -259,11 +259,10 @@ def choose_witnesses(
 ) -> Witnesses:
     """Choose the members to verify a snapshot against.
 
-    `source_id` identifies the member that served the snapshot, or is None if that member is unknown.
+    `source_id` is the ID of the member that served the snapshot, or None if unknown.
 
-    If `by_copy` is true, each member's hash is computed by taking a snapshot from that member. In that case, the source
-    member and members with an unknown ID (0) are excluded, because a second snapshot from the same member would not be
-    an independent check.
+    Set `by_copy` if hashes are computed by taking a snapshot of each member. This excludes the source member and
+    members with an unknown ID (0), because two snapshots of the same member cannot verify each other.
     """
     voters = _distinct_voters(members, cluster_id)
     if by_copy:

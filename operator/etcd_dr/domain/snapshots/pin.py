@@ -21,8 +21,8 @@ def is_namespace(name: object) -> bool:
 def sanitize_namespaces(value: Any) -> tuple[str, ...]:
     """Return the first few valid namespace names from an untrusted list.
 
-    Invalid names are dropped, because they could inject a shell command. They do not cause an error, because an
-    attacker could then hide a mass deletion by making its record invalid.
+    Invalid names are silently dropped to prevent shell injection. Raising an error would let an attacker hide a mass
+    deletion by invalidating its record.
     """
     return tuple(filter(is_namespace, value))[:_MAX_NAMESPACES] if isinstance(value, list | tuple) else ()
 

@@ -108,7 +108,7 @@ def _parse_zone(text: str | None) -> tzinfo | None:
 
 
 def _parse_day(text: str, today: date, *, is_past: Callable[[date], bool]) -> tuple[date | None, bool]:
-    """Parse a date, and return it together with a flag that is true if the text was unambiguous.
+    """Parse a date and return `(date, is_unambiguous)`.
 
     The date is None if the text is not recognized.
     """

@@ -1,23 +1,22 @@
-"""Computes the revision bump for a restore, and detects the revisions that earlier bumps skipped.
+"""Computes the revision bump for a restore, and detects earlier bumps.
 
 If a restored cluster reuses revision numbers, existing watches silently miss writes (etcd-io/etcd#16028). The new
 revision must therefore exceed every revision that the cluster has ever issued. It is estimated by extrapolating from
-the last snapshot at ten times the highest observed write rate, and adding one million. Because this estimate grows with
-time, it also exceeds the bump of any earlier recovery that was not recorded.
+the last snapshot at ten times the highest observed write rate, and adding one million. The estimate grows with time, so
+it also exceeds any earlier, unrecorded bump.
 
-Earlier bumps are detected from the number of Raft entries. Every written revision needs an entry, and a restore starts
-a new log with one entry per member (`updateCIndex` in etcdutl's snapshot/v3_snapshot.go). If a log has N entries, it
-can therefore have written at most the last N revisions. The cluster ID is a less reliable sign of a restore, because
-Talos preserves the ID and etcd derives the same ID from the same token and URLs.
+Earlier bumps are detected from the Raft entry count. Every revision needs an entry, and a restore starts a new log with
+one entry per member (`updateCIndex` in etcdutl's snapshot/v3_snapshot.go). A log with N entries therefore accounts for
+at most the last N revisions. The cluster ID does not reliably reveal a restore, because Talos preserves it and etcd
+derives it deterministically from the token and URLs.
 
-Manifests from before 2026-12 do not record the number of entries. For these manifests, a jump in the revision counts as
-a bump if the database is compacted past the jump and few revisions were written afterward (less than one minute of
-writes at the rate that the jump implies). A burst of a million writes followed by an idle period is mistaken for a
-bump. All other jumps count as writes, because an excessive bump does little harm, whereas an insufficient bump hides
-changes from watches.
+Manifests written before December 2026 lack the entry count, so a heuristic is used. A revision jump counts as a bump if
+the database was compacted past it and few writes followed (under a minute's worth at the implied write rate). This
+misclassifies a burst of a million writes followed by an idle period. All other jumps count as writes, because bumping
+too far does little harm, whereas bumping too little hides changes from watches.
 
-A manual restore often does not bump the revision. The histories before and after such a restore use the same revision
-numbers, so the user must choose between them.
+Manual restores often skip the bump. The old and new histories then share revision numbers, so the user must choose
+between them.
 """
 
 from __future__ import annotations
@@ -67,7 +66,7 @@ def bump_for(
 
 
 def _unseen_revisions(snapshots: Sequence[Snapshot], *, until: datetime) -> int:
-    """Estimate the number of revisions written since the newest snapshot that is not dated in the future."""
+    """Estimate the number of revisions written since the newest snapshot, ignoring future-dated ones."""
     if not snapshots:
         return 0
     dated = [snapshot for snapshot in snapshots if not is_in_future(snapshot.taken_at, now=until)]
@@ -81,10 +80,10 @@ def _unseen_revisions(snapshots: Sequence[Snapshot], *, until: datetime) -> int:
 
 
 def highest_logged(revisions: Iterable[int], *, snapshots: Sequence[Snapshot], until: datetime) -> int | None:
-    """Return the highest plausible revision from the change log, or None if there is none.
+    """Return the highest plausible revision in the change log, or None if there is none.
 
-    Revisions that the cluster cannot have reached are ignored. The revisions come from unauthenticated file names, and
-    a forged name must not be able to cause an arbitrarily large revision bump.
+    Revisions come from unauthenticated file names. Impossibly high values are ignored, so that a forged name cannot
+    cause an arbitrarily large revision bump.
     """
     if not snapshots:
         return None
@@ -96,8 +95,7 @@ def highest_logged(revisions: Iterable[int], *, snapshots: Sequence[Snapshot], u
 def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
     """Return the highest write rate between consecutive snapshots, or None if it cannot be measured.
 
-    Two snapshots are not compared if the cluster was restored or replaced between them. `snapshots` must be ordered
-    oldest first.
+    Intervals in which the cluster was restored or replaced are skipped. `snapshots` must be ordered oldest first.
     """
     rates = [
         (revision_of(newer) - revision_of(older)) / _seconds_between(older, newer)
@@ -108,7 +106,7 @@ def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
 
 
 def share_history(older: Snapshot, newer: Snapshot) -> bool:
-    """Return whether `newer` follows from `older` through normal writes, with no restore or change of cluster."""
+    """Return whether `older` and `newer` are from the same cluster, with no restore in between."""
     before = older.summary
     after = newer.summary
     revisions = after.revision - before.revision
@@ -120,9 +118,9 @@ def share_history(older: Snapshot, newer: Snapshot) -> bool:
 
 
 def _appears_bumped(older: Snapshot, newer: Snapshot) -> bool:
-    """Guess from the compact revision whether the revision was bumped between two snapshots.
+    """Use the compact revision to detect a likely revision bump between two snapshots.
 
-    A restore marks the bumped revision as compacted, whereas Kubernetes leaves the last five minutes uncompacted.
+    A restore marks the bumped revision as compacted, whereas Kubernetes compaction keeps five minutes of history.
     """
     older_revision = revision_of(older)
     summary = newer.summary
@@ -163,21 +161,21 @@ def written_ranges(snapshots: Sequence[Snapshot]) -> Iterator[WrittenRevisions]:
 
 @dataclass(frozen=True, slots=True)
 class RevisionHistory:
-    """A period in which a cluster was not restored, with its snapshots (oldest first) and revision range."""
+    """A cluster's snapshots (oldest first) and revision range for one period between restores."""
 
     snapshots: tuple[Snapshot, ...]
     written: WrittenRevisions
 
     def excludes(self, snapshot: Snapshot, revision: int) -> bool:
-        """Return whether restoring `revision` from `snapshot` would give a state from a different history."""
+        """Return whether `snapshot` is from another history and so cannot be used to restore `revision`."""
         return revision > self.written.after and snapshot not in self.snapshots and not snapshot.summary.is_imported
 
 
 def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[RevisionHistory]:
     """Return the cluster histories that contain `revision`, oldest first.
 
-    There can be several if the cluster was restored without a revision bump. `logged` maps a snapshot ID to the last
-    revision in the change log that follows the snapshot. Manually imported snapshots are ignored.
+    Several can match if the cluster was restored without a revision bump. `logged` maps each snapshot ID to the last
+    revision in that snapshot's change log. Manually imported snapshots are ignored.
     """
     histories: list[RevisionHistory] = []
     for snapshot, written in zip(snapshots, written_ranges(snapshots), strict=True):
@@ -211,11 +209,11 @@ def _share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
 
 
 def _restored_from(written: WrittenRevisions, histories: Iterable[RevisionHistory]) -> int:
-    """Return the revision at which a cluster history starts.
+    """Return the revision that the cluster was restored from.
 
-    If the snapshot that the cluster was restored from can be found, its revision is returned. That revision only has to
-    be close to the estimate in `written`, which is imprecise because Raft entries for members, leases and compactions
-    do not create revisions.
+    `written.after` is only an estimate, because Raft entries for members, leases and compactions do not create
+    revisions. If a snapshot's revision is within a tolerance of that estimate, the snapshot's revision is returned
+    instead.
     """
     slack = _MIN_SLACK + (written.up_to - written.after) // 10
     revisions = (revision_of(snapshot) for history in histories for snapshot in history.snapshots)
@@ -228,7 +226,7 @@ def _restored_from(written: WrittenRevisions, histories: Iterable[RevisionHistor
 def revisions_between(written: Iterable[WrittenRevisions], *, after: int, up_to: int) -> int | None:
     """Count the revisions written in (`after`, `up_to`], or return None if the range contains a revision bump.
 
-    Revisions above all known ranges count as written, because there is no evidence of a bump.
+    Revisions beyond the last range in `written` are assumed to contain no bump.
     """
     above = sorted((log for log in written if log.up_to > after), reverse=True, key=lambda log: log.up_to)
     lowest = above[0].after if above else after

@@ -1,15 +1,15 @@
-"""Determines when snapshots, drills and repeated verifications are due.
+"""Determines when snapshots, drills and periodic verifications are due.
 
-A slot is a scheduled time. It is fulfilled if the store has a snapshot taken at or after that time. All decisions
+A slot is a scheduled time. It is complete once the store has a snapshot taken at or after that time. All decisions
 depend only on the store, so replicas agree and a restart neither skips nor repeats a slot. If several slots were
 missed, only the latest is due. Jitter is derived from the cluster name and the slot, so it is stable across restarts.
 
-cronsim implements Debian's cron semantics. Both 0 and 7 mean Sunday. If the day of the month and the day of the week
-are both restricted, either can match. A slot skipped by daylight saving time fires right after the change, and a
+cronsim implements Debian's cron semantics. Both 0 and 7 mean Sunday. If day-of-month and day-of-week are both
+restricted, either can match. A slot skipped by daylight saving time (DST) fires right after the clock change, and a
 repeated slot fires once.
 
-All returned times are in UTC. Python and cronsim compare times in the same zone by wall clock, which is wrong in the
-repeated hour, so cronsim's results are compared again in UTC.
+All returned times are in UTC. cronsim's results are rechecked in UTC, because Python and cronsim compare same-zone
+times by wall clock, which is ambiguous when DST ends.
 """
 
 from __future__ import annotations
@@ -108,18 +108,17 @@ def retry_delay(*, failures: int, gap: timedelta) -> timedelta:
 
 
 def drill_is_due(catalog: Catalog, schedule: CronSchedule, *, now: datetime) -> bool:
-    """Return whether a scheduled drill is due. A failed drill also satisfies the schedule."""
+    """Return whether a scheduled drill is due. A failed drill counts as having run."""
     due_from = schedule.start_of(schedule.last_at_or_before(now))
     drill_times = [drill.at for _, drill in catalog.drills if not is_in_future(drill.at, now=now)]
     return not drill_times or drill_times[0] < due_from <= now
 
 
 def choose_for_reverification(snapshots: Iterable[Snapshot], *, fraction: float, now: datetime) -> tuple[Snapshot, ...]:
-    """Return the undamaged snapshots to verify again, least recently verified first.
+    """Select undamaged snapshots to re-verify, least recently verified first.
 
-    `fraction` (0 to 1) is the fraction of all snapshots to verify in each period. Snapshots that were already verified
-    again in the current period count toward this limit, so that restarts and additional replicas do not cause the
-    entire store to be read.
+    `fraction` (0 to 1) is the share of snapshots to re-verify per period. Earlier runs in the same period count toward
+    this limit, so that restarts and extra replicas do not end up reading the entire store.
     """
     undamaged = [snapshot for snapshot in snapshots if not snapshot.is_damaged]
     share = math.ceil(len(undamaged) * fraction)

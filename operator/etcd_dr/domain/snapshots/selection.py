@@ -57,7 +57,7 @@ _DATE = re.compile(r"\d{4}-\d{2}-\d{2}")
 
 @dataclass(frozen=True, slots=True)
 class ById:
-    """Selects a snapshot by a lowercase prefix of its ID or token. The prefix has at least four characters."""
+    """Selects a snapshot by ID or token prefix, which must be lowercase and at least four characters long."""
 
     text: str
 
@@ -69,7 +69,7 @@ class Latest:
 
 @dataclass(frozen=True, slots=True)
 class AtTime:
-    """Selects the newest state at or before a time. `assumption` describes the defaults used to parse the time."""
+    """Selects the latest state at or before `timestamp`. `assumption` notes any defaults used in parsing."""
 
     timestamp: datetime
     assumption: str = ""
@@ -77,9 +77,9 @@ class AtTime:
 
 @dataclass(frozen=True, slots=True)
 class AtRevision:
-    """Selects the newest state at or below a revision.
+    """Selects the latest state at or before a revision.
 
-    If the revision number was reused after a restore, the time in `by` determines which occurrence is selected.
+    The `by` timestamp disambiguates revision numbers that were reused after a restore.
     """
 
     revision: int
@@ -139,7 +139,7 @@ def selector_from_options(
 
 
 def parse_time_selector(text: str, *, now: datetime | None = None) -> AtTime:
-    """Parse an ISO 8601 time, the time in a snapshot ID or the output of `date`, or raise UsageError.
+    """Parse a timestamp in ISO 8601, snapshot ID or `date` format, or raise UsageError.
 
     Relative times such as `10m` require `now`. The time zone defaults to UTC.
     """
@@ -203,9 +203,8 @@ def select(
 ) -> SnapshotSelection:
     """Return the snapshot that matches the selector.
 
-    If `uses_content` is false, an unsigned snapshot can also be selected by its ID. If `has_options` is false, error
-    hints do not suggest `--trust-unsigned`. This is intended for requests to the operator, which cannot use that
-    option.
+    If `uses_content` is false, unsigned snapshots can be selected by ID. Pass `has_options=False` to omit
+    `--trust-unsigned` from error hints, because operator requests do not support that flag.
 
     Raises SnapshotNotFound, SnapshotAmbiguous or SnapshotNotVouched if no snapshot can be selected. If an ID refers to
     an unreadable manifest, raises ManifestInvalid, ManifestVersionUnknown or StoreError.
@@ -483,11 +482,10 @@ def find_unique_history(
     logged: Mapping[str, int] = MappingProxyType({}),
     revision_time: Callable[[Sequence[Snapshot]], datetime | None] = lambda _: None,
 ) -> RevisionHistory | None:
-    """Return the cluster history that contains the revision, or None if no history contains it.
+    """Return the cluster history that contains the revision, or None.
 
-    Raises RevisionAmbiguous if several histories contain the revision, so that an abandoned history is never restored
-    by accident. `logged` is described in `histories_with`. `revision_time` receives the snapshots of a history and
-    returns the time at which that history reached the revision, according to the change log.
+    Raises RevisionAmbiguous if several histories match, so that an abandoned history is never restored by accident. The
+    `revision_time` callback takes a history's snapshots and looks up the revision's timestamp in the change log.
     """
     histories = histories_with(revision, catalog.snapshots, logged=logged)
     if len(histories) < 2:

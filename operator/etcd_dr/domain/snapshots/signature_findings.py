@@ -15,14 +15,14 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def evaluate_signatures(catalog: Catalog) -> tuple[BackupEvaluation, ...]:
-    """Return the problems with snapshot signatures, most severe first.
+    """Return snapshot signature problems, most severe first.
 
-    Signatures are evaluated only if trusted signers are configured. If an unsigned snapshot was taken before signing
-    was enabled, the finding is informational. If it was taken later, it indicates a misconfiguration or an attack, so
-    it is reported even though it is never selected automatically.
+    Signatures are evaluated only if trusted signers are configured. Unsigned snapshots from before signing was enabled
+    produce an informational finding. Newer unsigned snapshots are never selected automatically, but are reported
+    because they indicate a misconfiguration or an attack.
 
-    Hints suggest signing snapshots in bulk only if they were taken before signing was enabled. They suggest deleting a
-    snapshot only if its data no longer exists.
+    Bulk signing is suggested only for snapshots from before signing was enabled. Deleting a snapshot is suggested only
+    if its data no longer exists.
     """
     evaluations = [*_check_vanished(catalog), *_check_rejected_signatures(catalog), *_check_unsigned(catalog)]
     return tuple(sorted(evaluations, key=lambda evaluation: -evaluation.severity.rank))
@@ -136,8 +136,8 @@ def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
 def _check_vanished(catalog: Catalog) -> Iterator[BackupEvaluation]:
     """Report snapshots that were deleted or whose manifest was replaced.
 
-    Invalid signatures are reported separately. If only the manifest was replaced, the data may be intact, so the hint
-    must not suggest a deletion.
+    Invalid signatures are reported separately. If only the manifest was replaced, the data may be intact, so never
+    advise deleting the snapshot.
     """
     broken_ids = {
         str(snapshot.id) for snapshot in catalog.unsigned if snapshot.signature.status is SignatureStatus.BROKEN

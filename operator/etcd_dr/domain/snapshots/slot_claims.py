@@ -1,7 +1,7 @@
-"""The records that operator replicas use to agree on one snapshot for each slot (scheduled time).
+"""Records that let operator replicas agree on one snapshot per scheduled time slot.
 
-A claim announces that a replica is taking the snapshot. It is advisory and only avoids duplicate work. Each replica
-measures the age of a claim on its own monotonic clock, starting when it first sees the claim.
+A claim announces that a replica is taking the snapshot. Claims are advisory and exist only to avoid duplicate work.
+Each replica measures a claim's age on its own monotonic clock, starting when it first sees the claim.
 
 A decision records which snapshot was chosen. It is written with put-if-absent, so each slot has only one decision. It
 contains the complete manifest, so any replica can finish an interrupted commit.
@@ -24,9 +24,11 @@ _CLAIM_NAME = re.compile(r"(\d{6})\.json", re.ASCII)
 
 
 class SlotClaim(StoredRecord):
-    """A replica writes a claim to indicate that it is taking a scheduled snapshot. The `fencing` field contains the
-    term number of the replica's lease, or None if no lease was used. The `token` field uniquely identifies the
-    claim."""
+    """Records that a replica is taking a scheduled snapshot.
+
+    `fencing` is the term number of the replica's lease, or None if no lease was used. `token` uniquely identifies the
+    claim.
+    """
 
     version: Literal[1] = 1
     cluster: str
@@ -40,9 +42,9 @@ class SlotClaim(StoredRecord):
     token: str
 
     def allows_takeover(self, *, holder: str, fencing: int | None, observed_seconds: float) -> bool:
-        """Return whether `holder` may take over the slot after observing this claim for `observed_seconds`.
+        """Return whether `holder` may take over this claim after waiting `observed_seconds`.
 
-        A replica with a later lease term does not have to wait, because the claim's author has lost the lease.
+        A replica with a newer lease term can take over immediately, because the previous holder has lost the lease.
         """
         if self.holder == holder or observed_seconds >= self.life_seconds:
             return True
@@ -50,8 +52,7 @@ class SlotClaim(StoredRecord):
 
 
 class SlotDecision(StoredRecord):
-    """Records which snapshot was chosen for a slot (a scheduled snapshot time). The record contains all the information
-    needed to commit that snapshot."""
+    """The snapshot chosen for a slot (a scheduled snapshot time), with all the data needed to commit it."""
 
     version: Literal[1] = 1
     cluster: str

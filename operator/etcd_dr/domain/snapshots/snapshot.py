@@ -30,7 +30,7 @@ from etcd_dr.domain.snapshots.verification import (
 
 
 class DataPresence(StrEnum):
-    """Whether the store lists a snapshot's data object with the size recorded in the manifest."""
+    """Whether a snapshot's data object exists and its size matches the manifest."""
 
     PRESENT = "present"
     MISSING = "missing"
@@ -55,13 +55,13 @@ class RecordSource(Protocol):
 
 @dataclass(frozen=True, eq=False)
 class Snapshot:
-    """A committed snapshot with its pin and its verification results, which are ordered oldest first.
+    """A committed snapshot, its pin and its verification results (oldest first).
 
-    `data` indicates whether the data object exists. It comes from listing the store, so it is more recent than any
-    verification result.
+    `data` indicates whether the data object exists, according to a store listing that is newer than any verification
+    result.
 
-    Derived values are cached, because metrics and health rules read them repeatedly for thousands of snapshots. This
-    caching prevents the class from using `slots`.
+    Derived values are cached, because metrics and health rules read them repeatedly for thousands of snapshots. As a
+    result, the class cannot use `slots`.
     """
 
     summary: SnapshotSummary
@@ -117,7 +117,7 @@ class Snapshot:
 
     @property
     def manifest(self) -> Manifest:
-        """The complete manifest. It may have to be parsed first, so use `summary` in a loop over a catalog."""
+        """The full manifest, parsed on demand. Prefer `summary` when iterating over a catalog."""
         return self.records.load().manifest
 
     @property
@@ -174,7 +174,7 @@ class Snapshot:
 
     @property
     def content(self) -> ClusterFingerprint | None:
-        """The data that identifies the snapshot's cluster, or None if it was not recorded."""
+        """The cluster's fingerprint, or None if it was not recorded."""
         for environment in (self.manifest.expects, *(verification.expects for verification in self.verifications)):
             if environment is not None and environment.content is not None:
                 return environment.content
@@ -195,7 +195,7 @@ class Snapshot:
 
     @cached_property
     def newest_results(self) -> Mapping[VerificationLevel, VerificationSummary]:
-        """The summaries of `newest_verifications`, which are available without parsing the records."""
+        """Summaries of `newest_verifications`. Reading them does not parse the full records."""
         return newest_by_level(self.summary.verifications)
 
     @property

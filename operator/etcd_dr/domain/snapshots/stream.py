@@ -35,8 +35,7 @@ class CheckedStream:
 class StreamCheck:
     """Validates one snapshot stream. `subject` identifies the member in error messages.
 
-    Call `admit` for each message, pass the returned data to `digest` in order and in blocks of any size, then call
-    `finish`.
+    Call `admit` for each message, and feed its output to `digest` in order. Blocks can be any size. Then call `finish`.
     """
 
     def __init__(self, *, subject: str) -> None:
@@ -51,7 +50,7 @@ class StreamCheck:
         self._page_size = PAGE_SIZES[0]
 
     def admit(self, blob: bytes, remaining_bytes: int | None) -> bytes:
-        """Validate a message and return its database bytes, withholding any bytes that may belong to the trailer."""
+        """Validate a message and return its data, buffering any bytes that may be part of the trailing checksum."""
         if self._is_first:
             self._is_first = False
             self._announced = None if remaining_bytes is None else len(blob) + remaining_bytes

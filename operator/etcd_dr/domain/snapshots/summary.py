@@ -1,10 +1,10 @@
-"""The values that are read from every snapshot of a catalog.
+"""Snapshot summaries for fast catalog scans.
 
 A catalog can have 10,000 snapshots, and parsing all of their manifests takes seconds. The index therefore stores a
 summary of each snapshot. Code that loops over a catalog should read `Snapshot.summary` instead of `Snapshot.manifest`.
-If such a loop needs another value, add it here. Existing indexes are then rebuilt automatically.
+Adding a summary field automatically rebuilds existing indexes.
 
-The types are named tuples because those use little memory and are stored as compact JSON arrays.
+Named tuples are used because they need little memory and serialize to compact JSON arrays.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class VerificationSummary(NamedTuple):
 
 
 class SnapshotSummary(NamedTuple):
-    """Selected values from a snapshot's manifest and verification results. `Manifest` documents their meaning."""
+    """A summary of a snapshot's manifest and verification results. See `Manifest` for field descriptions."""
 
     id: str
     cluster: str

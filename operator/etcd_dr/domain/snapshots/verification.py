@@ -71,7 +71,7 @@ class VerificationOrigin(StrEnum):
 
 
 class HashKvWitness(StoredRecord):
-    """A live member's HashKV result at the snapshot's revision, and the hash computed from the file."""
+    """A live member's HashKV and the snapshot file's hash, both at the snapshot's revision."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -83,7 +83,7 @@ class HashKvWitness(StoredRecord):
 
 
 class PointInTimeDrillResult(StoredRecord):
-    """The result of the point-in-time restore that a drill tested in addition to the snapshot.
+    """The result of a drill's additional point-in-time restore test.
 
     It does not affect the verification result, which describes only the snapshot.
     """
@@ -100,7 +100,7 @@ class PointInTimeDrillResult(StoredRecord):
 
 
 class DrillRecord(StoredRecord):
-    """The measurements of a drill. `phases` contains the duration of each phase in seconds, in execution order."""
+    """Drill measurements. `phases` contains the duration of each phase in seconds, in execution order."""
 
     phases: Mapping[str, float]
     rto_seconds: float | None = None
@@ -166,9 +166,9 @@ DatedResultT = TypeVar("DatedResultT", bound=DatedResult)
 
 
 def newest_by_level(verifications: Iterable[DatedResultT]) -> dict[VerificationLevel, DatedResultT]:
-    """Return the newest result of each level, preferring conclusive results to inconclusive ones.
+    """Return the latest result for each verification level, preferring conclusive results.
 
-    If two results have the same time, the failure wins, so that a damaged snapshot is never reported as good.
+    If timestamps are equal, a failure takes precedence, so that a damaged snapshot is never reported as good.
     """
 
     def precedence(verification: DatedResultT) -> tuple[bool, datetime, bool]:

@@ -68,9 +68,9 @@ class UpgradeStage(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class UpgradeProgress:
-    """The versions that the members run, and the resulting upgrade stage.
+    """The members' running versions and the current upgrade stage.
 
-    `old` is the minor version that a rollback would return to, or None if there is no evidence of a previous version.
+    `old` is the minor version to roll back to, or None if no previous version was detected.
     """
 
     members: Sequence[MemberVersions]
@@ -146,11 +146,10 @@ def _member_versions(health: ClusterCheck, excluded_ids: Collection[int]) -> Ite
 def find_reappeared_members(
     health: ClusterCheck, rollback_snapshot: RollbackSnapshot | None, *, removed_ids: Collection[int] = ()
 ) -> Mapping[str, tuple[Member, ...]]:
-    """Find removed members that a new etcd release has reloaded from stale database records.
+    """Find removed members that reappeared after an etcd upgrade because of stale database records.
 
-    The result maps the label of each running member to the removed members that it still lists. `removed_ids` contains
-    the IDs in the stale records that were found on the nodes. A member that responds to requests is never reported as
-    removed.
+    Returns them grouped by the label of the running member that reports them. `removed_ids` contains the member IDs
+    from the stale records. Members that respond to requests are never considered removed.
     """
     member_lists: dict[str, tuple[Member, ...]] = {}
     valid_ids: set[int] = set()

@@ -1,4 +1,4 @@
-"""Definitions of the metrics that jobs update directly. They describe the activity of this process."""
+"""Per-process activity metrics that jobs update directly."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ from etcd_dr.operator.metrics import sections
 
 @dataclass(frozen=True, slots=True)
 class CounterRow:
-    """The definition of a metric that jobs update.
+    """The definition of a metric that is updated by jobs.
 
-    `labels` contains the label names, separated by spaces. `values` lists all values of the last label if they are
-    known in advance.
+    `labels` is a space-separated list of label names. `values` lists the possible values of the last label, if known.
     """
 
     section: str

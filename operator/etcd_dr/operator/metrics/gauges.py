@@ -50,8 +50,8 @@ class Scrape:
 class GaugeRow(Generic[T]):
     """The definition of a gauge that is computed from an object of type `T`.
 
-    If the gauge has additional `labels`, `value` returns either a mapping keyed by label values or an enum member. An
-    enum is exported as one series per member, with the value 1 for the returned member and 0 for the others.
+    If `labels` is set, `value` returns either an enum or a mapping from label values to numbers. An enum is exported as
+    one series per state: 1 for the current state and 0 for the others.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Export the defined metrics through a Prometheus registry."""
+"""The Prometheus registry for the operator's metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The sections into which docs/reference/metrics.md groups the metrics."""
+"""The metric categories used in docs/reference/metrics.md."""
 
 from __future__ import annotations
 

@@ -1,17 +1,17 @@
-"""Builds an ordinary snapshot file for a restore point from a base snapshot and the change log.
+"""Builds a standard etcd snapshot for a restore point from a base snapshot and the change log.
 
-1. Download the base snapshot and check it against its manifest. Read the changes at the same time.
-2. Append the changes in etcd's storage format. If compaction would have removed many of them, omit those changes so
-   that the file fits in etcd's quota.
-3. Update the lease bucket to contain the leases that are in use.
-4. Check the resulting database, and compare it with the hashes of all known snapshots from the same cluster history.
+1. Download the base snapshot and check it against its manifest. Read the changes concurrently.
+2. Append the changes in etcd's storage format. If there are many changes that etcd would have compacted, omit them to
+   keep the file within etcd's quota.
+3. Update the lease bucket with the leases in use.
+4. Check the resulting database, and compare it with the hashes of all known snapshots that share its history.
 5. Append the SHA-256 checksum that etcd's tools require.
 
 The changes are not replayed through etcd, so each record keeps its original revisions, version and lease.
 
-The same procedure is used to verify the change log, because a snapshot plus the subsequent changes must reproduce the
-HashKV of the next snapshot. This verification requires a private key. The operator has no private key, so it compares
-individual records instead (`workflows/changes/compare.py`).
+The same procedure verifies the change log: a snapshot plus the subsequent changes must reproduce the HashKV of the next
+snapshot. This requires the decryption key. The operator does not have that key, so it compares individual records
+instead (`workflows/changes/compare.py`).
 """
 
 from __future__ import annotations
@@ -95,11 +95,11 @@ class RestorePointDependencies(ApplyChangesDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class HistoryRetention:
-    """Controls how many old key versions are kept in the database that is built for a restore point.
+    """Controls how much key history is kept in a point-in-time restore.
 
-    The default imitates the Kubernetes API server, which runs a compaction every five minutes and keeps the last five
-    minutes of history. No history is removed if the cluster was never compacted, or if the changes that are old enough
-    to be compacted total less than `min_compacted_bytes`.
+    The default matches kube-apiserver, which compacts every five minutes and keeps five minutes of history. Compaction
+    is skipped if the cluster has never been compacted, or if the eligible changes total less than
+    `min_compacted_bytes`.
     """
 
     duration: timedelta = timedelta(minutes=10)
@@ -114,13 +114,13 @@ _COMPRESSION_RATIO = 8
 
 @dataclass(frozen=True, slots=True)
 class RestorePointFile:
-    """An unencrypted snapshot file that was built for a restore point.
+    """An unencrypted snapshot file built for a restore point.
 
-    `revision` is the last revision in the file, and `at` is the time at which that revision was written. `changes` is
-    the number of changes that were applied to the base snapshot.
+    `revision` is the last revision in the file, and `at` is its timestamp. `changes` is the number of changes applied
+    to the base snapshot.
 
-    `changes_digest` is set only on request. It is a SHA-256 digest computed over the revision key and record of every
-    change, in order, so it stays the same when change log segments are merged.
+    `changes_digest` is computed only if requested. It is a SHA-256 digest of each change's revision key and record, in
+    order, so merging change log segments does not affect it.
     """
 
     path: Path
@@ -150,10 +150,10 @@ def fetch_restore_point(
     history: HistoryRetention = DEFAULT_HISTORY,
     with_digest: bool = False,
 ) -> RestorePointFile:
-    """Build the database of a restore point, and write it to `destination` with mode 0600.
+    """Build a restore point's database, and write it to `destination` with mode 0600.
 
-    The file can be passed to `etcdutl snapshot restore`. If the database contains the revision of a snapshot in
-    `known`, it is checked against that snapshot's hash. If the build fails, no partial file is left behind.
+    The file can be passed to `etcdutl snapshot restore`. It is verified against the hash of each `known` snapshot
+    within its revision range. If the build fails, no partial file is left behind.
     """
     manifest = restore_point.snapshot.manifest
     context = archive.context
@@ -293,7 +293,7 @@ def _extend(
 def _compacted_records(
     old: OldRecords, new: RecordRows, pending: _PendingChanges, history: HistoryRetention
 ) -> CompactionPlan | None:
-    """Plan the removal of the records that etcd would have compacted by the time of the restore point.
+    """Plan a compaction that matches etcd's behavior up to the restore point.
 
     Returns None if all records should be kept.
     """

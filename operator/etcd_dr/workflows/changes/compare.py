@@ -1,17 +1,14 @@
 """Verify the change log against each new snapshot, record by record, without a private key.
 
-The change recorder keeps a digest of each recorded change in `ChangeDigests`, with one instance per cluster for the
-lifetime of the process. The recorder calls `reset` when a recording starts or resumes, `add_payload` for each finished
-batch in order, and `record_upload` after each upload.
+The change recorder adds a digest of each change to the cluster's process-wide `ChangeDigests`. It calls `reset` when a
+recording starts or resumes, `add_payload` for each finished batch in order, and `record_upload` after each upload.
 
-While `take_snapshot` verifies a new snapshot's temporary file, it compares the digests with that file (through
-`SnapshotHooks.changes`) and writes the result to the manifest. The digests are then discarded, so each record is
-compared only once. The manifest also lists the uploads that were delayed by more than `late_after`, because the change
-log itself does not show these delays.
+During verification, `take_snapshot` compares the digests with the new snapshot (through `SnapshotHooks.changes`) and
+writes the result to the manifest. The digests are then discarded, so each record is compared only once. The manifest
+also lists uploads delayed by more than `late_after`, because the change log does not record delays.
 
-Each digest takes 24 bytes, and only the newest `MAX_CHANGES` digests are kept. Older changes are not compared, and
-neither are changes that were recorded by another replica or before a restart. `ComparedChanges.after` is the revision
-at which the comparison started.
+Each digest takes 24 bytes. The comparison covers at most the newest `MAX_CHANGES` changes, and excludes changes
+recorded by another replica or before a restart. Its starting revision is stored in `ComparedChanges.after`.
 """
 
 from __future__ import annotations
@@ -76,17 +73,17 @@ class ChangeDigests:
 
     @property
     def mismatched_snapshot(self) -> Snapshot | None:
-        """The snapshot that contradicted the change log, or None if there was no mismatch since the last `reset`.
+        """The snapshot that did not match the change log, if any. Cleared by `reset`.
 
         After a mismatch, the caller must start a new recording from this snapshot.
         """
         return self._mismatched_snapshot
 
     def reset(self, base_snapshot_id: SnapshotId | None, *, after: int) -> None:
-        """Discard all digests, and start collecting them again from the revision that follows `after`.
+        """Discard all digests and restart collection at revision `after + 1`.
 
-        Pass None as `base_snapshot_id` if the recording's base snapshot is not known yet. No changes are compared while
-        the base snapshot is unknown.
+        Pass None as `base_snapshot_id` if the base snapshot is not known yet. Comparisons are skipped until it is
+        known.
         """
         with self._mutex:
             self._base_snapshot_id = base_snapshot_id
@@ -114,10 +111,9 @@ class ChangeDigests:
                     self._spill_to_disk()
 
     def record_upload(self, after: datetime, *, at: datetime) -> None:
-        """Record the delay of an upload if the delay exceeds `late_after`.
+        """Record an upload as late if its delay exceeds `late_after`.
 
-        The delay is the time between `after` and `at`. `after` is the time up to which all changes had already been
-        stored, and `at` is the time of this upload.
+        The delay is measured from the previous end of the stored change log (`after`) to the upload time (`at`).
         """
         if at - after <= self._late_after:
             return
@@ -133,7 +129,7 @@ class ChangeDigests:
     def compare(
         self, path: Path, status: DatabaseStatus, *, stop: Callable[[], object] | None = None
     ) -> ComparedChanges | None:
-        """Compare the digests with an intact snapshot file. Return None if they have no revisions in common.
+        """Compare recorded changes with an intact snapshot. Return None if their revisions do not overlap.
 
         Raises SnapshotDamaged or FileUnreadable if the file cannot be read. Exceptions from `stop` propagate.
         """
@@ -166,10 +162,9 @@ class ChangeDigests:
         )
 
     def on_snapshot_committed(self, snapshot: Snapshot) -> None:
-        """Update the digests after a snapshot that was compared with them has been committed.
+        """Process the result of comparing a committed snapshot with the change log.
 
-        If the snapshot matched, the compared digests are discarded. If it did not match, the current recording is
-        marked as invalid.
+        On a match, discard the digests that were checked. On a mismatch, mark the current recording as invalid.
         """
         compared = snapshot.summary.changes
         with self._mutex:

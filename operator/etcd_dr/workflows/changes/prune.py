@@ -37,9 +37,9 @@ def uncertain_snapshot_names(catalog: Catalog) -> Collection[str]:
 def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: Sequence[Segment]) -> PrunedChanges:
     """Delete the `planned` segments, and any `listed` segments that were merged into a larger segment.
 
-    Call this function after the expired snapshots have been deleted. Segments are deleted oldest first. If Object Lock
-    protects a segment, the newer segments of the same recording are left for the next run, because they are also
-    protected. If a deletion fails for any other reason, pruning stops and the error is reported in the result.
+    Call this after deleting expired snapshots. Segments are deleted oldest first. If a segment is under Object Lock,
+    the rest of its recording is also locked and is left for the next run. Any other deletion error stops pruning and is
+    reported in the result.
 
     Raises StoreError if the store cannot be read.
     """
@@ -68,9 +68,9 @@ def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: S
 def _redundant_segments(archive: Archive, listed: Sequence[Segment]) -> Iterator[SegmentRemoval]:
     """Yield a `SegmentRemoval` for each group of segments that was merged into a larger segment.
 
-    The merged segment's signature and checksum are verified first, which does not require a decryption key. The caller
-    must delete each group before requesting the next one. If the group's first segment still exists at that point, it
-    is assumed to be protected by Object Lock, and the remaining groups of the same recording are skipped.
+    The merged segment's signature and checksum are verified first, which requires no decryption key. The caller must
+    delete each group before advancing the iterator. If a group's first segment was not deleted, Object Lock is assumed
+    to be the cause, and the rest of that recording is skipped.
     """
     covered: dict[Segment, list[Segment]] = {}
     for segment, merged in redundant_segments(listed):

@@ -63,13 +63,13 @@ def read_change_log(archive: Archive) -> ChangeLog:
 
 
 def read_resumable_log(archive: Archive) -> ChangeLog:
-    """Read the change log, omitting any recorded spans whose end time is in the future.
+    """Read the change log, omitting any revision ranges that end at a future time.
 
-    Such a span must not be resumed, because timestamps never decrease within a recording. All new changes would get the
-    same future timestamp, which would prevent point-in-time recovery.
+    Recording must not resume from such a range. Timestamps never decrease within a recording, so all new changes would
+    get the same future timestamp, which would prevent point-in-time recovery.
 
-    Raises SnapshotDamaged if the newest recorded revision is in an omitted span. This happens if a clock was ahead and
-    nothing has been recorded since the clock was corrected. Raises StoreError if the segments cannot be listed.
+    Raises SnapshotDamaged if the newest recorded revision is omitted. This happens if nothing has been recorded since a
+    fast clock was corrected. Raises StoreError if the segments cannot be listed.
     """
     log = read_change_log(archive)
     now = archive.context.clock.now()
@@ -85,7 +85,7 @@ def read_resumable_log(archive: Archive) -> ChangeLog:
 
 
 def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -> list[Segment]:
-    """Return all trusted segments, including redundant ones. Raises StoreError."""
+    """List trusted segments, including redundant ones. May raise StoreError."""
     store = archive.store
     layout = archive.layout
     folder = layout.changes if base_snapshot_id is None else layout.recording(base_snapshot_id)
@@ -114,15 +114,14 @@ def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -
 
 
 class _ListingVerifier:
-    """Removes the segments that lack a trusted signature from a listing, using as few reads as possible.
+    """Filters out segments without a trusted signature, using as few reads as possible.
 
-    A segment does not have to be read if another trusted segment covers its revisions, or if a signed header lists it
-    in `SegmentRecord.earlier`. The verifier reads an evenly spaced sample of the remaining headers, and doubles the
-    sample size in each pass. Verifying 1,000 segments (one week) takes about 30 small reads.
+    A segment does not have to be read if another trusted segment covers its revisions, or if it appears in a signed
+    header's `SegmentRecord.earlier`. The remaining headers are sampled at even intervals, and the sample size doubles
+    with each pass. Verifying 1,000 segments (one week of changes) takes about 30 small reads.
 
-    The results are cached while the store is open. On each later listing, the verifier also reads a few segments that
-    it previously accepted without reading them. If a segment has changed since its result was cached, it is checked
-    again immediately.
+    Results are cached while the store is open. Each subsequent listing also spot-checks a few segments that have not
+    been read yet. Modified segments are verified again immediately.
     """
 
     def __init__(self, archive: Archive, listed: Sequence[tuple[StoreEntry, Segment]]) -> None:
@@ -224,11 +223,10 @@ def read_segment(archive: Archive, segment: Segment, *, decoder: Decoder) -> tup
 def decode_payload(
     record: SegmentRecord, stored: bytes, url: str, decoder: Decoder, *, skip_checksum: bool = False
 ) -> bytes:
-    """Decrypt and decompress a payload that was returned by `read_stored_segment`.
+    """Decrypt and decompress a payload returned by `read_stored_segment`.
 
-    `skip_checksum` skips verifying the checksum of the decoded payload. A caller that validates every record can set
-    it, because the checksum of the stored bytes was already verified. See `read_segment` for the errors that can be
-    raised.
+    Callers that validate every record can set `skip_checksum` to skip the plaintext checksum, because the stored bytes
+    have already been verified. Raises the same errors as `read_segment`.
     """
     size_bytes = record.plain_size_bytes
     chunks = list[bytes]()
@@ -280,7 +278,7 @@ def read_segment_header(archive: Archive, segment: Segment) -> tuple[SegmentReco
 
 @contextmanager
 def _store_errors_as_damage(url: str, *, passthrough: tuple[type[StoreError], ...]) -> Iterator[None]:
-    """Re-raise a StoreError that affects only one object as SnapshotDamaged.
+    """Convert an object-specific StoreError to SnapshotDamaged.
 
     For example, the object may be in an archive tier or on a bad disk. The error types in `passthrough` propagate
     unchanged, because they are more specific or affect the entire store.

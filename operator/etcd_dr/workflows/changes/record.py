@@ -2,14 +2,13 @@
 
 - Recording resumes from the end of the stored log, even after a restart or on another replica. Resuming requires only
   the last segment's header, not a private key.
-- A dedicated thread receives the events, so that they do not queue up in the member. The calling thread finishes and
-  flushes batches and queries lease TTLs. It also polls the cluster's revision to confirm that nothing was written while
-  no events arrived.
-- A batch is finished before it exceeds `MAX_BATCH_BYTES`, but a revision is never split across batches.
+- A dedicated thread receives the events, so that they do not queue up on the server. The calling thread closes and
+  flushes batches and queries lease TTLs. When the watch is idle, it polls the cluster's revision to confirm that no
+  writes were missed.
+- A batch is closed before it exceeds `MAX_BATCH_BYTES`, but a revision is never split across batches.
 - Timestamps never decrease within a recording, even if the clock is set back.
-- If changes were written before the watch was opened, the time at which the watch was opened is used as their timestamp
-  and as the start time of their batch. There can therefore be a gap in time between two batches that have consecutive
-  revisions.
+- Changes that predate the watch are stamped with the watch's start time, as is their batch. Batches with consecutive
+  revisions can therefore have a time gap between them.
 """
 
 from __future__ import annotations
@@ -39,9 +38,9 @@ from etcd_dr.workflows.health.observe_members import observe_members
 
 @dataclass(frozen=True, slots=True)
 class ResumePoint:
-    """The position at which a stored recording can be resumed.
+    """The change log position at which recording can resume.
 
-    `until` is the time by which all changes up to this position had been received.
+    All changes up to this position were received at or before `until`.
     """
 
     base_snapshot_id: SnapshotId
@@ -74,8 +73,7 @@ The cache needs a limit, because a Kubernetes API server creates a new lease eve
 class ChangeRecorder:
     """Collects watch events into batches. This class is thread-safe.
 
-    `end` is the position to resume from. `since` is the time by which all earlier changes had been received, or None if
-    that time is unknown.
+    `end` is the position to resume from. `since` is the start time of the first batch, or None if unknown.
     """
 
     def __init__(self, end: RecordedEnd, *, since: datetime | None, clock: Clock) -> None:
@@ -108,12 +106,12 @@ class ChangeRecorder:
 
     @property
     def known_until(self) -> datetime | None:
-        """The time up to which all writes are known to have been received."""
+        """All writes before this time are known to have been received."""
         return self._known_until
 
     @property
     def is_connected(self) -> bool:
-        """Whether the watch is known to continue where the recording stopped, with no revisions lost to compaction."""
+        """Whether the watch is confirmed to have resumed without losing any revisions to compaction."""
         return self._position is not None and not self._is_overlapping
 
     @property
@@ -135,10 +133,10 @@ class ChangeRecorder:
             return sum(len(batch.payload) for batch in self._finished_batches) >= MAX_BUFFERED_BYTES
 
     def on_watch_opened(self, position: ClusterPosition, *, at: datetime, overlaps: bool) -> None:
-        """Notify the recorder that a watch was opened at time `at`.
+        """Notify the recorder that a watch was opened.
 
-        Set `overlaps` if the watch starts by delivering the last recorded revision again. Raises RevisionUnavailable
-        with the reason `history` if the cluster's history does not match the recording.
+        Set `overlaps` if the watch will redeliver the last recorded revision. Raises RevisionUnavailable with reason
+        `history` if the cluster's history has diverged from the change log.
         """
         with self._lock:
             end = self._current_end()
@@ -195,9 +193,9 @@ class ChangeRecorder:
                 self._leases |= leases
 
     def record_position(self, position: ClusterPosition, *, queried_at: datetime) -> None:
-        """Save the cluster's position, which includes its revision at the time `queried_at`.
+        """Store the cluster position observed at `queried_at`.
 
-        If that revision has already been recorded, the recording is marked as complete up to `queried_at`.
+        If the recorder has caught up to the position's revision, mark the recording as complete up to `queried_at`.
         """
         with self._lock:
             self._position = position
@@ -219,7 +217,7 @@ class ChangeRecorder:
             self._lease_ttls[lease_id] = granted_seconds
 
     def finish_batch(self) -> None:
-        """Finish the current batch. A batch with no changes is finished only if it covers at least one second."""
+        """Finish the current batch, unless it is empty and spans less than one second."""
         with self._lock:
             if self._known_until is None or self._since is None:
                 return

@@ -1,8 +1,8 @@
 """Read the changes between a snapshot and a restore point, in revision order.
 
-A segment is unusable if it is missing, damaged or unsigned, belongs to another cluster, or is a renamed copy. In that
-case, the reader falls back to other segments that contain the same revisions. Because revisions are consecutive, the
-reader always detects a missing change, and raises an error instead of returning a partial result.
+If a change log segment is missing, damaged, unsigned, renamed or from another cluster, the reader falls back to other
+segments that cover the same revisions. Revisions are consecutive, so the reader detects any gap and raises an error
+instead of returning a partial result.
 """
 
 from __future__ import annotations
@@ -62,11 +62,10 @@ def read_ahead(
 def read_replacements(
     unusable: Segment, archive: Archive, read: Callable[[Segment], _ResultT], *, after: int
 ) -> Iterator[tuple[Segment, _ResultT]]:
-    """Read the segments that can replace an unusable segment, and yield (segment, result) pairs.
+    """Read replacements for an unusable segment, and yield (segment, result) pairs.
 
-    The replacements start at revision `after + 1`, and stop early if no segment contains the next revision. The store
-    is listed again to find them, because the unusable segment may have been merged into a larger segment since the last
-    listing.
+    Reading starts at revision `after + 1` and stops early if there is a gap. The store is listed again, because the
+    unusable segment may since have been merged into a larger one.
     """
     others = [other for other in list_changes(archive, unusable.recording_id) if other != unusable]
     while after < unusable.name.last:
@@ -82,16 +81,16 @@ def read_replacements(
 
 
 class ChangeReplay:
-    """A single-use iterable of the changes between a restore point's base snapshot and the restore point.
+    """A single-use iterable of the changes from a base snapshot up to a restore point.
 
-    Iteration raises SnapshotDamaged if changes are missing, Cancelled on cancellation, and the same errors as
+    Iteration raises SnapshotDamaged if changes are missing. It can also raise Cancelled or any error from
     `read_segment`.
 
     Attributes:
-    - `revision` and `at` are the revision and time of the last change read. They start at the snapshot's values.
+    - `revision` and `at` are the revision and time of the last change read, initialized from the snapshot.
     - `leases` maps lease IDs to their granted TTLs in seconds. The TTL is 0 if the lease no longer existed when the
       recorder queried it.
-    - `cluster_id` is the snapshot's cluster ID. Unless it is None, segments from other clusters are rejected.
+    - `cluster_id` is the snapshot's cluster ID. If it is set, segments from other clusters are rejected.
     """
 
     def __init__(self, restore_point: RestorePoint, archive: Archive, decoder: Decoder) -> None:

@@ -1,11 +1,11 @@
 """Upload recorded changes to the store as change log segments.
 
-A segment is one object that consists of a signed header line and a compressed, encrypted payload. Segments are built in
+A segment is a single object with a signed header line and a compressed, encrypted payload. Segments are built in
 memory, so the recorder limits their size (see docs/concepts/point-in-time-recovery.md).
 
-Each header references the previous segment. The header also lists earlier segments that the same process stored, which
-lets `workflows/changes/read.py` verify many segments with few reads. If a segment covers only a short interval, this
-list is limited to the last few segments to keep the header small.
+Each header links to the previous segment. It also lists earlier segments uploaded by the same process, so that
+`workflows/changes/read.py` can verify them with fewer reads. Short segments list only the last few, to keep their
+headers small.
 """
 
 from __future__ import annotations
@@ -77,11 +77,10 @@ def store_segment(
 ) -> tuple[Segment, PreviousSegment]:
     """Upload a batch of changes as one segment.
 
-    Returns the segment and a reference to it, which the caller passes as `previous` when storing the next segment.
+    Returns the segment and a reference to pass as `previous` in the next call.
 
-    An object with the same name may already exist, because a response was lost or another replica uploaded the segment
-    first. The existing object is normally kept. However, if this process signs its segments and the object is not
-    signed with a known key, the object is overwritten, because it must come from a third party that guessed the name.
+    The object may already exist if a response was lost or another replica uploaded it first. It is overwritten only if
+    signing is enabled and it is not signed with a known key, which means that a third party guessed its name.
     """
     name = SegmentName(batch.first, batch.last, batch.since, batch.until)
     payload = encode_field(_SALT_FIELD, secrets.token_bytes(16)) + batch.payload if batch.changes else batch.payload
@@ -187,13 +186,13 @@ class StoredChanges:
 
 
 class RecordingWriter:
-    """Buffers one continuous recording of changes on disk and uploads it as segments.
+    """Buffers a continuous stream of changes on disk and uploads it as segments.
 
-    Consecutive batches of changes are collected in groups. When a group is complete, its uploaded segments are replaced
-    with one merged segment. The merged segment references the last segment before the group as its predecessor.
+    Consecutive segments form a group. When a group is complete, its segments are replaced with one merged segment,
+    which links to the segment preceding the group.
 
     Nothing is uploaded while `base_snapshot_id` is None. If a temporary file cannot be read back, the writer sets
-    `is_lost` and stops uploading. The caller can then read the lost changes from etcd again.
+    `is_lost` and stops uploading. The caller can then refetch the lost changes from etcd.
 
     One thread calls `add`, and another thread calls `store_next`.
     """
@@ -229,7 +228,7 @@ class RecordingWriter:
             return self.is_finished and (self.is_lost or not self._groups)
 
     def add(self, batch: RecordedBatch) -> None:
-        """Append a batch to the buffer. If the disk is full, raises LocalStorageFull and does not add the batch."""
+        """Append a batch to the buffer. If the disk is full, raise LocalStorageFull without adding it."""
         group = self._group_for(batch)
         try:
             group.file.append(batch.payload)
@@ -256,9 +255,8 @@ class RecordingWriter:
     def close(self, *, only_without_base: bool = False) -> bool:
         """Close the writer and discard its buffered batches and temporary files. Return whether it was closed.
 
-        If `only_without_base` is set and the base snapshot is already known, the writer stays open. This method is
-        normally called by the uploading thread. The thread that calls `add` must set `only_without_base`, because an
-        upload may be reading the files once the base snapshot is known.
+        If `only_without_base` is true, this is a no-op once `base_snapshot_id` is set. The producer thread must use
+        this option, because the upload thread may be reading the files by then.
         """
         with self._lock:
             if only_without_base and self.base_snapshot_id is not None:
@@ -271,10 +269,10 @@ class RecordingWriter:
         return True
 
     def store_next(self, archive: Archive, encoder: Encoder, *, merge: bool = True) -> StoredChanges | None:
-        """Upload the pending changes in the oldest group of batches. Return None if there is nothing to upload.
+        """Upload the oldest group of pending changes. Return None if there is nothing to upload.
 
-        To save time, pass `merge=False`, which skips merging the group's segments. Raises FileUnreadable if the group's
-        temporary file cannot be read, and can also raise the same errors as `store_segment`.
+        Pass `merge=False` to save time by not merging the group's segments. Raises FileUnreadable if the group's
+        temporary file cannot be read. Errors from `store_segment` propagate.
         """
         if self.base_snapshot_id is None or self.is_lost:
             return None

@@ -187,7 +187,7 @@ def _identify_zip_entry(
 ) -> BackupContent:
     """Identify the content type of the zip entry at `offset`.
 
-    The entry is decoded without `zipfile`, because that module returns no data if a small entry has a wrong checksum.
+    `zipfile` is not used, because it returns no data for a small entry that fails its CRC check.
     """
     with path.open("rb") as file:
         file.seek(max(offset, 0))
@@ -263,4 +263,4 @@ class _DecodedChunks:
 
 
 class _EncryptedArchive(Exception):
-    """A zip archive has encrypted members."""
+    """A zip archive has encrypted entries."""

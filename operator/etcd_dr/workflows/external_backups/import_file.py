@@ -1,14 +1,14 @@
 """Imports another tool's backup file as a regular snapshot, unless the store already has an intact copy.
 
-- The database is hashed and checked first, and the uploaded bytes must match that hash. This prevents unchecked data
-  from becoming a snapshot if a running member is still writing to the file.
-- If the file has no trailing checksum, the checksum is appended so that `etcdutl snapshot restore` works without
+- The database is hashed and verified first, and the uploaded bytes must match that hash. This prevents importing
+  unverified data if a running member is still writing to the file.
+- If the file has no trailing checksum, one is appended so that `etcdutl snapshot restore` works without
   --skip-hash-check.
-- The caller chooses the cluster to import into, because a database does not contain its cluster ID. The cluster marker
-  in the store is not changed, and a warning is issued if the database lists unknown members.
-- The time at which the snapshot was taken is never guessed. The file's name and date may only reflect when it was
-  copied, so the newest Kubernetes Lease or Event in the database is also considered. Leases are renewed every few
-  seconds, so the resulting time is accurate to within a minute.
+- The caller specifies the target cluster, because a database does not contain its cluster ID. The store's
+  `cluster.json` is not changed, and a warning is issued if the database lists unknown members.
+- The snapshot time is never guessed. The file's name and date may only reflect when it was copied, so the newest
+  Kubernetes Lease or Event in the database is also checked. Leases are renewed every few seconds, so the result is
+  accurate to within a minute.
 """
 
 from __future__ import annotations
@@ -106,9 +106,9 @@ class ImportDependencies(UnwrapDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ImportRequest:
-    """The parameters for importing a backup file.
+    """Parameters for importing a backup file.
 
-    `taken_at`, which must be timezone-aware, and `platform` override the values derived from the file name.
+    `taken_at` and `platform` override the values derived from the file name. `taken_at` must be timezone-aware.
     """
 
     taken_by: str
@@ -136,9 +136,10 @@ class ImportOutcome:
 def import_file(
     path: Path, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
 ) -> ImportOutcome:
-    """Import a local file. A failed import leaves no visible snapshot.
+    """Import a local file. If this fails, no snapshot is added.
 
-    Raises TimeUnknown if the file cannot be dated, and SnapshotDamaged if it is damaged or changes during the import.
+    Raises TimeUnknown if the backup time is unknown, and SnapshotDamaged if the file is damaged or changes during
+    import.
     """
     check_taken_at(request.taken_at, now=dependencies.context.clock.now())
     with unwrap_file(path, name=str(path), dependencies=dependencies, limit_bytes=request.limit_bytes) as plain:
@@ -198,10 +199,10 @@ class _ImportDigests:
 
 @dataclass(slots=True)
 class FileImport:
-    """Imports one backup file. The subclass that handles external backups overrides some of the steps.
+    """Imports one backup file. A subclass customizes the import for external backups.
 
     `name` is the file's base name, and `changed_at` is its modification time. `arguments` contains the command-line
-    arguments that a user would pass to select the file.
+    arguments that select the file.
     """
 
     name: str
@@ -249,9 +250,9 @@ class FileImport:
         return self.dependencies.context.tokens.token()
 
     def compare_live(self, _status: DatabaseStatus) -> Iterable[Verification]:
-        """Return no results. Subclasses can override this method to verify the database against live members.
+        """A hook for subclasses to verify the database against live members.
 
-        An imported file is not verified in this way, because it is unknown which cluster the file came from.
+        The default implementation returns no results, because an imported file's source cluster is unknown.
         """
         return ()
 

@@ -143,9 +143,9 @@ def scan_backups(
 def scan_until_verified(
     request: BackupScanRequest, files: ExternalBackupFiles, *, dependencies: ExternalBackupDependencies
 ) -> None:
-    """Scan the external backups until a verified backup is at least as new as every unread file.
+    """Scan external backups until the newest one that passes verification is found.
 
-    Older files are left unread, so that they do not delay a recovery.
+    Older files are skipped so that they do not delay a recovery.
     """
     one_by_one = replace(request, batch_size=1)
     while True:
@@ -434,10 +434,9 @@ class _BackupScan:
         return ServerToken.check(tuple(names.split(",")), self.request.server_token) if names else None
 
     def _delete_records(self, removed: Iterable[Snapshot]) -> None:
-        """Delete the snapshot records of the backups that the other tool has removed.
+        """Delete the snapshot records of external backups that no longer exist.
 
-        It is not an error if Object Lock or a missing permission prevents the deletion, because the leftover records
-        are harmless.
+        Failures caused by Object Lock or missing permissions are ignored, because leftover records are harmless.
         """
         dependencies = self.dependencies
         cluster = self.dependencies.archive.cluster
@@ -497,7 +496,7 @@ def _record_file(
 
 @dataclass(slots=True, kw_only=True)
 class _ExternalBackupImport(FileImport):
-    """An import that stores only metadata. If the backup's time is unknown, the file's modification time is used."""
+    """A metadata-only import. The backup timestamp falls back to the file's modification time."""
 
     backup: _DownloadedBackup
 
@@ -570,7 +569,7 @@ def _unexpected(error: Exception) -> EtcdDrError:
 
 
 class _NoDatabase(Exception):
-    """The first bytes of the file show that it is not an etcd database."""
+    """Raised if the file header does not match an etcd database."""
 
     def __init__(self, content: BackupContent) -> None:
         super().__init__(content)

@@ -1,8 +1,7 @@
-"""Presents the backups of another tool as snapshots, so that other workflows need no special handling.
+"""Exposes third-party backups as snapshots, so that other workflows need no special handling.
 
-All access to the other tool's store goes through `ExternalBackupFiles`, which is read-only. The store's capabilities
-are not probed, because probing requires a write. If such a snapshot is deleted, only etcd-dr's records are removed, and
-the external file is kept.
+All access to the external store goes through `ExternalBackupFiles`, which is read-only. The store's capabilities are
+not probed, because probing requires a write. Deleting a snapshot removes only etcd-dr's records, not the backup file.
 """
 
 from __future__ import annotations
@@ -32,8 +31,8 @@ from etcd_dr.workflows.archive import Archive
 class ExternalBackupFiles:
     """Thread-safe, read-only access to another tool's backup files under a prefix.
 
-    `may_grow` is true if files are visible while they are still being written, as in a directory. This does not happen
-    in a bucket, where objects appear atomically.
+    `may_grow` is true if partially written files are visible, as on a file system. It is false for buckets, where
+    objects appear atomically.
     """
 
     def __init__(self, store: ReadableStore, *, prefix: str, may_grow: bool) -> None:
@@ -207,7 +206,7 @@ class ExternalBackupStore:
         return self.files.by_token(token) if may_list else self.files.cached_by_token(token)
 
     def _external_entry(self, key: str) -> StoreEntry | None:
-        """Return a store entry that describes the external file that `key` refers to, or None if there is none.
+        """Return the store entry for the external file referenced by `key`, or None if there is no such file.
 
         The entry omits the file's Object Lock retention, so that a locked file does not prevent etcd-dr from deleting
         its own snapshot records.

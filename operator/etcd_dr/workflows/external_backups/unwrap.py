@@ -66,14 +66,14 @@ class UnwrapDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class UnwrappedFile:
-    """The database that was extracted from a backup file.
+    """The database extracted from a backup file.
 
     Attributes:
-        path: The extracted file, or the original file if it has no layers.
+        path: The extracted file, or the original if it was a plain database.
         changed_at: The earliest modification time of the file and its layers, in UTC.
-        layers: The layer formats, from outermost to innermost.
-        stages: The layers as a manifest records them.
-        is_streamable: Whether a decoder can remove all layers in one pass.
+        layers: The formats that wrap the database, outermost first.
+        stages: The layers in manifest format.
+        is_streamable: Whether all layers can be decoded in one pass.
     """
 
     path: Path
@@ -133,9 +133,9 @@ def unwrap_file(
 
 
 def _choose_name_facts(outside: ParsedBackupName, inside: ParsedBackupName) -> ParsedBackupName:
-    """Choose between the parsed name of an archive (`outside`) and the parsed name of the file inside it.
+    """Choose whether to use metadata from the archive's name or the inner file's name.
 
-    The name with the earlier timestamp is preferred, because a snapshot is taken before it is archived.
+    The earlier timestamp wins, because a snapshot is taken before it is archived.
     """
     if inside.taken_at is None:
         return inside if outside == ParsedBackupName() else outside
@@ -155,9 +155,9 @@ def _chunks(file: IO[bytes]) -> Iterator[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class _PackedFile:
-    """The metadata of a file inside an archive or a compression layer.
+    """Metadata for an archived or compressed file.
 
-    `stage` describes how to extract the file from a stream. It is None if that is not possible, such as for a sparse
+    `stage` describes how to extract the file from a stream. It is None if the file cannot be streamed, such as a sparse
     file in a tar archive.
     """
 
@@ -406,10 +406,9 @@ def inspect_file(
 ) -> InspectedFile:
     """Extract the etcd database from a backup file and examine it.
 
-    Damage to the database is reported in the result, but errors from `unwrap_file` are raised. If `check_trailer` is
-    true, the trailing SHA-256 checksum is verified, although `etcdutl snapshot status` omits this check. If
-    `check_trailer` is None, the checksum is verified only for small files. See `boltdb.examine` for the meaning of
-    `with_usage`.
+    Database corruption is reported in the result, but extraction errors propagate. `check_trailer` controls whether the
+    trailing SHA-256 checksum is verified, a check that `etcdutl snapshot status` skips. If it is None, only small files
+    are checked. `with_usage` is passed to `boltdb.examine`.
     """
     with unwrap_file(path, name=str(path), dependencies=dependencies, limit_bytes=limit_bytes) as plain:
         examination = boltdb.examine(

@@ -1,8 +1,7 @@
-"""Run rounds of health checks and log the results.
+"""Runs health checks and logs the results.
 
-To avoid repeating the same warnings, the `health.checked` event uses the report's severity as its log level only if the
-findings have changed. Up to about 80 past observations of the cluster are kept, so that the health rules can analyze
-trends.
+To avoid repeated warnings, `health.checked` is logged at the report's severity level only when the findings change. The
+history is limited to about 80 observations, which the health rules use to detect trends.
 """
 
 from __future__ import annotations
@@ -55,9 +54,8 @@ def seconds_until_recheck(first_seconds: float) -> float:
 def add_to_history(history: Sequence[Observation], newest: Observation) -> tuple[Observation, ...]:
     """Append `newest` to the observation history, and return the downsampled history, oldest first.
 
-    Older observations are kept at longer intervals, but the last two observations are always kept. If an observation
-    has a later timestamp than `newest`, it is dropped, because the clock must have been set back and its age is
-    unknown.
+    Older observations are kept at a lower resolution. The last two are always kept. Observations dated after `newest`
+    are dropped, because the clock must have been set back, so their age is unknown.
     """
     now = newest.taken_at
     earlier = [observation for observation in history if observation.taken_at <= now]
@@ -77,7 +75,7 @@ def _history_bucket(taken_at: datetime, now: datetime) -> tuple[int, int] | None
 
 
 class Observer(Protocol):
-    """A source of observations of one cluster."""
+    """Collects health data from a cluster."""
 
     @property
     def clock(self) -> Clock: ...
@@ -128,10 +126,10 @@ class HealthMonitor:
         return report
 
     def check(self, snapshots: SnapshotFacts | None = None, *, pause: Pause) -> HealthReport:
-        """Run a one-time health check, and repeat it once if its findings need to be confirmed.
+        """Run a health check, followed by a second check if the findings need confirmation.
 
-        Some health rules need two samples, because counters and histograms are cumulative, and because the effects of
-        an election or restart often disappear within seconds. Raises Cancelled if `pause` is interrupted.
+        Some health rules need two samples, because counters and histograms are cumulative, and the effects of an
+        election or restart often disappear within seconds. Raises Cancelled if `pause` is interrupted.
         """
         report = self.run_round(snapshots)
         if not (should_recheck(report.findings) and report.seconds <= MAX_FIRST_CHECK_SECONDS):

@@ -37,11 +37,11 @@ class KeyCounter:
     _event_prefixes: frozenset[bytes] | None = None
 
     def count(self, report: HealthReport | None = None, *, refresh_event_prefixes: bool = False) -> KeyReading:
-        """Count the keys on one member, preferably a follower that `report` shows to be reachable.
+        """Count the keys on one member, preferably a reachable follower from `report`.
 
-        The key prefixes of Kubernetes events are discovered on the first call, and again whenever
-        `refresh_event_prefixes` is set. Raises AccessDenied if the etcd user is not allowed to read all keys. If all
-        attempts fail, the last EtcdError is raised.
+        The key prefixes of Kubernetes Events are discovered on the first call and whenever `refresh_event_prefixes` is
+        set. Raises AccessDenied unless the etcd user can read all keys. If all attempts fail, the last EtcdError is
+        raised.
         """
         health_by_endpoint = (
             {health.endpoint: health for health in report.members if health.endpoint} if report is not None else {}

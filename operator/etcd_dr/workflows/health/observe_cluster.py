@@ -1,8 +1,8 @@
-"""Probe all etcd members concurrently, and combine the results into one observation of the cluster.
+"""Probe all etcd members concurrently and combine the results.
 
-Even if requests hang or fail, the observation is returned within the per-member timeout plus a short grace period. If a
-member without a configured endpoint is discovered, probing it can double that timeout. Requests that are still pending
-at the end are recorded as `etcd.timeout` failures.
+Even if requests hang or fail, probing finishes within the per-member timeout plus a short grace period. It can take
+twice as long if a member without a configured endpoint is discovered. Requests still pending at the deadline are
+recorded as `etcd.timeout` failures.
 
 HashKV is never called, because it blocks the member's reads and writes.
 """
@@ -219,9 +219,9 @@ class ObserveOptions:
 
 @dataclass(slots=True, eq=False)
 class ClusterObserver:
-    """Observes one cluster. The only state kept between observations is the set of tasks that are still running.
+    """Observes one cluster. It keeps no state between observations except for unfinished tasks.
 
-    If `probe` is None, observations omit HTTP pages, server times and certificates.
+    If `probe` is None, HTTP endpoints, server clocks and certificates are not checked.
     """
 
     connector: EtcdConnector
@@ -291,16 +291,15 @@ class ClusterObserver:
 
 
 def _was_tried(row: ListedMember) -> bool:
-    """Return whether a probe of one of the member's advertised client URLs has already failed.
+    """Return whether a probe has already failed for any of the member's advertised client URLs.
 
-    Probes that used another host name do not count, because they may have failed only because that name is not in the
-    member's certificate.
+    Failures for other hostnames are ignored, because they may be caused by a certificate name mismatch.
     """
     return any(same_host_port(tried.endpoint, url) for tried in row.failed_endpoints for url in row.member.client_urls)
 
 
 def reachable_url(member: Member, probed_urls: Sequence[str]) -> str | None:
-    """Return the member's first unprobed client URL that is usable from this host, or None."""
+    """Return a member's first client URL that is usable here and not yet probed, or None."""
     are_local = any(is_loopback(url) for url in probed_urls)
     for url in member.client_urls:
         parts = urlsplit(url)

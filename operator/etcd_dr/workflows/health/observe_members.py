@@ -2,9 +2,9 @@
 
 Members are queried in parallel, each with its own timeout. Errors are recorded in the result instead of being raised.
 
-A linearizable read is first sent to each voting member. This read forces the member to catch up with the leader, and
-returns a revision that a quorum had reached at the time of the request. Members without a configured endpoint are also
-queried, because they can help to verify a snapshot.
+A linearizable read is first sent to each voting member. This forces the member to catch up with the leader, and returns
+the cluster's committed revision. Members without a configured endpoint are also queried, because they can be used to
+verify a snapshot.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class _MemberResponse:
 def observe_members(
     connector: EtcdConnector, *, deadline: float, extra_endpoint: str | None = None
 ) -> Iterator[LiveCluster]:
-    """Connect to every member and yield the observed cluster. `deadline` is the timeout per request, in seconds."""
+    """Connect to every member and yield the cluster state. `deadline` is the per-request timeout in seconds."""
     with ExitStack() as stack:
         connections: dict[str, EtcdMember] = {}
 
@@ -127,9 +127,9 @@ def observe_members(
 def _query_member(endpoint: str, member: EtcdMember, *, deadline: float) -> _MemberResponse:
     """Query a member's revision, status and member list. Raises EtcdError on failure.
 
-    If the member denies the linearizable read, AccessDenied is raised, even though the denial proves that the cluster
-    has quorum (see `domain/members/quorum.py`). Continuing would be pointless, because a user who cannot read a key
-    also lacks the root role that Snapshot and HashKV require (etcd's api/v3rpc/maintenance.go, isPermitted).
+    A denied linearizable read proves quorum (see `domain/members/quorum.py`), but still raises AccessDenied. A user
+    without read access also lacks the root role required for Snapshot and HashKV (etcd's api/v3rpc/maintenance.go,
+    isPermitted).
     """
     read_revision = None
     try:

@@ -1,10 +1,9 @@
-"""Read the etcd StatefulSet in the background while each health check runs.
+"""Read the etcd StatefulSet in the background during each health check.
 
-A health check can always finish without the Kubernetes API. If the API responds more slowly than the etcd members, the
-check waits briefly and then uses the previously read state of the StatefulSet, unless that state is stale.
+Health checks do not depend on the Kubernetes API. If the API is slower than etcd, the check waits briefly and then
+falls back to the cached StatefulSet, unless the cache is stale.
 
-PersistentVolumes are listed only every ten minutes or when the PVCs change, because listing them is a cluster-wide
-request.
+Listing PersistentVolumes is a cluster-wide request, so it is done only every ten minutes or when the PVCs change.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ class ReadStatefulSet(Protocol):
 
 
 class PodsObserver:
-    """Reads the StatefulSet in a background thread, for one health check round at a time."""
+    """Reads the StatefulSet in a background thread during each health check."""
 
     def __init__(self, read: ReadStatefulSet, clock: Clock, *, wait_seconds: float = _WAIT_SECONDS) -> None:
         self._read = read

@@ -1,1 +1,1 @@
-"""Access to the recovery journals and the recovery lock, which other workflows also read."""
+"""Shared access to the recovery journals and the recovery lock."""

@@ -1,4 +1,4 @@
-"""The lock in the store (`recoveries/lock.json`) that allows only one recovery of a cluster at a time."""
+"""A store-backed lock (`recoveries/lock.json`) that prevents concurrent recoveries of a cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class AcquiredRecoveryLock:
     """The result of acquiring the recovery lock.
 
     `is_atomic` is False if the store lacks conditional writes, so the lock may not be exclusive. `taken_from` is the
-    previous lock after a takeover. `is_new` is True if the cluster was not already locked.
+    lock that was replaced, if any. `is_new` is True if the cluster was not already locked.
     """
 
     lock: RecoveryLock

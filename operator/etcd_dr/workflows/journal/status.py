@@ -44,15 +44,14 @@ _MAX_JOURNAL_ENTRIES = 2_000
 
 
 def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: RecoveryLock | None = None) -> str | None:
-    """Return the ID of the recovery that matches `id_prefix`, or of the only unfinished recovery by default.
+    """Resolve `id_prefix` to a recovery ID. If it is None, select the unfinished recovery.
 
-    If `id_prefix` does not match exactly one recovery, it is returned unchanged. If `id_prefix` is None, these special
-    cases apply:
+    A prefix without a unique match is returned unchanged. If `id_prefix` is None:
 
-    - If no journal is unfinished but a recovery holds `lock`, that recovery is selected, because it was interrupted
-      before it saved its plan or report.
-    - If all recoveries are complete, None is returned.
-    - If there are no recoveries, or several are unfinished, RecoveryError is raised.
+    - If there is no unfinished journal but a recovery holds `lock`, select that recovery. It was interrupted before it
+      saved its plan or report.
+    - If all recoveries are complete, return None.
+    - If there are no recoveries, or several are unfinished, raise RecoveryError.
     """
     recovery_ids = list(journal.recovery_ids())
     if id_prefix is not None:
@@ -137,14 +136,13 @@ def _try_read_lock(archive: Archive | None) -> RecoveryLock | None:
 
 
 class RecoveryMonitor:
-    """Tracks a cluster's current recovery by polling the store. It can be called from any thread.
+    """Tracks a cluster's current recovery by polling the store. This class is thread-safe.
 
-    The current recovery is the recovery that holds the recovery lock. If the lock is not held, it is the newest
-    recovery that has a journal. Completed recoveries are cached, so each poll needs only two requests while no recovery
-    is running.
+    The current recovery is the holder of the recovery lock, or else the newest recovery with a journal. Completed
+    recoveries are cached, so each poll needs only two requests when idle.
 
-    If a journal or the lock is damaged, the monitor reports this in the recovery's state instead of raising an error.
-    Recoveries that are complete or have damaged records stop being reported after one day.
+    A damaged journal or lock is reported in the recovery's state instead of raising an error. Recoveries that are
+    complete or have damaged records are reported for one day.
     """
 
     def __init__(self, archive: Archive) -> None:

@@ -70,9 +70,9 @@ OnEntry = Callable[[JournalEntry], object]
 class MirroredJournal:
     """A JournalStore that writes to a local journal and mirrors it to a remote journal.
 
-    Unless `read_only` is set, the two journals are synchronized when they are read. Before records are copied from the
-    remote journal, `require_trusted` is called with the recovery ID and the records' entry numbers, where 0 denotes the
-    plan. The callback can reject the records by raising an exception.
+    Unless `read_only` is set, reads synchronize the two journals. Before remote records are copied, `require_trusted`
+    is called with the recovery ID and the entry numbers (0 for the plan). It can raise an exception to reject the
+    records.
     """
 
     def __init__(
@@ -118,7 +118,7 @@ class MirroredJournal:
                 self.catch_up()
 
     def catch_up(self) -> int:
-        """Try to mirror all pending entries, and return the number that remain. Raises Busy on a conflict."""
+        """Copy pending entries to the store, and return how many remain. Raises Busy on a conflict."""
         with self._mutex:
             try:
                 while self._unmirrored:

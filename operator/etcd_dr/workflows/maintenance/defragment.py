@@ -2,14 +2,13 @@
 
 1. Check the members and the store. Then check the disk space and liveness probe of the next member to defragment.
 2. Find an endpoint for that member, and wait for any compaction to finish.
-3. Record in the store that a defragmentation is in progress, and then check the members and the store again. Recoveries
-   and scheduled snapshots likewise write their lock or claim before they read this record. If two operations start at
-   the same time, at least one of them therefore detects the other.
+3. Mark the defragmentation as in progress in the store, then check the members and the store again. Recoveries and
+   scheduled snapshots also register themselves before checking for conflicts, so if two operations start at the same
+   time, at least one detects the other.
 4. Defragment the member and record the result. If the request times out, the defragmentation remains marked as in
-   progress, because it may still be running on the member.
+   progress, because it may still be running.
 
-The caller must ensure that the same process does not take snapshots or count keys during a defragmentation (see
-`operator/defragmentation.py`).
+The calling process must not take snapshots or count keys during a defragmentation (see `operator/defragmentation.py`).
 """
 
 from __future__ import annotations
@@ -85,7 +84,7 @@ class MaintenancePorts:
 
 @dataclass(slots=True)
 class Defragmenter:
-    """Defragments each member of a cluster at most once. Methods can raise StoreError or Cancelled."""
+    """Runs one defragmentation pass over a cluster. Methods can raise StoreError or Cancelled."""
 
     ports: MaintenancePorts
     by: str
@@ -180,10 +179,9 @@ class Defragmenter:
         return self._defragment(replace(plan.due[0], endpoint=endpoint), attempt, member_ids=member_ids)  # Step 4
 
     def _find_endpoint(self, cluster: ClusterCheck, member: PlannedDefragmentation) -> str:
-        """Return the endpoint through which to defragment the member.
+        """Return the endpoint to use for defragmenting the member.
 
-        This is normally the endpoint in the plan. If that endpoint now routes to other members, the member's advertised
-        client URL is used instead.
+        Uses the planned endpoint, or the member's advertised client URL if that endpoint now routes to other members.
         """
         try:
             with connect_to_member(self.ports.connector, member.endpoint, member.member_id) as connection:

@@ -61,8 +61,7 @@ def find_machines(
 ) -> tuple[MachineIdentity, ...]:
     """Return the identity of each configured node.
 
-    If every Kubernetes node in the snapshot matches the name of a configured node, the names are sufficient and the
-    nodes are not contacted.
+    No nodes are contacted if every Kubernetes node in the snapshot can be matched to a configured node by name.
     """
     if control_plane is None:
         return ()
@@ -175,10 +174,9 @@ def _read_node(
     key_files: Sequence[str],
     environment: RestoreEnvironment,
 ) -> _NodeFileContents | None:
-    """Read the files on a node that will be compared with the snapshot. Return None if the node is unreachable.
+    """Read a node's files for comparison with the snapshot. Return None if the node is unreachable.
 
-    The paths of the EncryptionConfiguration files are taken from the API server's flags. If those flags are unknown,
-    the paths in `key_files` are used.
+    EncryptionConfiguration paths come from the API server's flags, or from `key_files` if the flags are unknown.
     """
     bodies: dict[str, bytes] = {}
     absent = set(environment.replaced_files.get(node.name, ()))

@@ -51,9 +51,9 @@ class NodeDiscoveryResult:
 
 
 def discover_from_this_host(inspector: NodeInspector, *, endpoints: Sequence[str]) -> NodeDiscoveryResult:
-    """Discover this host and the other nodes of its etcd cluster, without logging in to the other nodes.
+    """Discover the nodes of this host's etcd cluster without logging in to any other node.
 
-    The result is empty unless this host runs a member of the cluster that the configured `endpoints` point to.
+    The result is empty unless this host runs a member of the cluster at `endpoints`.
     """
     local = inspector.inspect_this_host()
     if local is None or not _is_member(local, endpoints, inspector):

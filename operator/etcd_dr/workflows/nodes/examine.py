@@ -1,7 +1,6 @@
 """Concurrent, read-only inspection of nodes and etcd members for the `doctor` command.
 
-- An inspection never runs much longer than its timeout. Queries that have not finished by then are reported as
-  failures.
+- An inspection returns promptly when its timeout expires. Unfinished queries are reported as failures.
 - On Talos, each query has its own thread, so that a hung query does not block the others.
 - The keys of `TALOS_QUERIES` must match the field names of `TalosReport`.
 """
@@ -92,9 +91,9 @@ def select_unreachable_nodes(
 
 @dataclass(frozen=True, slots=True)
 class EtcdCheckOptions:
-    """The settings for the etcd health check that accompanies a node inspection.
+    """Options for checking etcd health during a node inspection.
 
-    `observe` must return within a few seconds and must not raise. If `pause` is None, the check is never repeated.
+    `observe` must return within a few seconds and must not raise. If `pause` is None, the check runs only once.
     """
 
     observe: Callable[[], Observation]
@@ -118,7 +117,7 @@ class EtcdCheckRunner:
     _observations: list[Observation] = field(default_factory=list)
 
     def run(self, *, until: float) -> None:
-        """Run a health check, and repeat it if its findings need to be confirmed and enough time remains.
+        """Run a health check and, if time allows, repeat it to confirm any tentative findings.
 
         `until` is the deadline on the monotonic clock.
         """
@@ -158,7 +157,7 @@ def examine_hosts(
     snapshots: SnapshotFacts | None = None,
     reads_logs: bool = False,
 ) -> HostsObservation:
-    """Inspect the nodes through their shells, and check etcd's health concurrently.
+    """Inspect the nodes with shell commands while checking etcd's health.
 
     `deadline` is the timeout per node, in seconds. If `reads_logs` is set, the members' write-ahead logs are also
     checked for entries that would affect an upgrade.
@@ -219,11 +218,10 @@ def _log_query(service: str) -> TalosQuery:
 
 
 def _read_machined_log(node: TalosNode, timeout: float) -> str:
-    """Return the log of the Talos `machined` service, without the lines about API calls.
+    """Return the log of the Talos `machined` service, with API calls filtered out.
 
-    The entire log is read, rather than only its end, because most of its lines are about API calls. The console
-    dashboard alone makes 100 calls per minute, and each call produces three lines (internal/pkg/dashboard,
-    pkg/grpc/middleware).
+    The entire log is read, because its tail would consist mostly of API calls. The console dashboard alone makes 100
+    calls per minute, each of which logs three lines (internal/pkg/dashboard, pkg/grpc/middleware).
     """
     lines = node.logs("machined", lines=-1, deadline=timeout).splitlines()
     return "\n".join(line for line in lines if not _API_CALL_LOG_LINE.match(line))

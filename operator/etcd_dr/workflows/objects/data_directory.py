@@ -1,11 +1,10 @@
 """Read key history from an etcd member's data directory, or from a copy of it.
 
-This module never writes to the directory or takes a lock, so the member can keep running. If the database is in use, it
-is first copied while no transaction is writing to it. The copy is needed because bbolt reuses pages that only older
-transactions reference (freelist.go, release). The database is read before the write-ahead log (WAL), so that the WAL is
-at least as recent as the database.
+The directory is never modified or locked, so the member can keep running. A live database is first copied between write
+transactions, because bbolt reuses the pages of old transactions (freelist.go, release). The write-ahead log (WAL) is
+read last, so that it is at least as recent as the database.
 
-If either the database or the WAL is unusable, only the usable one is read, and the user is warned.
+If either the database or the WAL is unusable, it is skipped with a warning.
 """
 
 from __future__ import annotations
@@ -152,7 +151,7 @@ def _warnings(
 
 
 def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[FileVersions, int]:
-    """Open a database and return its key versions and last applied Raft index. Raises SnapshotDamaged if invalid."""
+    """Return a database's key versions and last applied Raft index. Raises SnapshotDamaged if it is corrupt."""
     try:
         with path.open("rb") as file:
             peeked = peek(lambda offset, size: os.pread(file.fileno(), size, offset))
@@ -173,7 +172,7 @@ def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[File
 
 @dataclass(frozen=True, slots=True)
 class DatabaseAtRest:
-    """A database file that is not being written to. `is_consistent` is false if it was copied during a write."""
+    """A database file with no active writer. `is_consistent` is false if it was copied during a write."""
 
     path: Path
     is_consistent: bool = True
@@ -181,11 +180,11 @@ class DatabaseAtRest:
 
 @contextmanager
 def database_at_rest(path: Path, *, scratch: ScratchSpace, context: Context) -> Iterator[DatabaseAtRest]:
-    """Yield a database file that can be read without being modified concurrently.
+    """Yield a database file that will not change while it is being read.
 
-    If the database at `path` is idle, it is yielded directly. If a member is using it, a temporary copy is made between
-    two transactions. If the member writes during every copy attempt, the last copy is yielded anyway, so callers must
-    check the file's integrity.
+    If the database at `path` is idle, it is yielded directly. If it is in use, a temporary copy is made between
+    transactions. If every attempt races with a write, the last copy is yielded anyway, so callers must check its
+    integrity.
     """
     if context.clock.now() - _modified_at(path) > _IDLE_THRESHOLD:
         yield DatabaseAtRest(path)

@@ -83,8 +83,8 @@ def _decode(stored: StoredObject, server: ObjectServer | None, *, token: str) ->
 def _decode_with_server(stored: StoredObject, server: ObjectServer, *, token: str) -> KubernetesObject:
     """Decode a stored object by sending it to the API server in a dry run.
 
-    If the object has been deleted, the dry run creates it in a substitute namespace, because its original namespace may
-    no longer exist. The caller must remove the fields that the server adds to the result.
+    A different namespace is used for deleted objects, because the original may no longer exist. The caller must remove
+    the fields that the server adds to the result.
     """
     resource = server.resources().for_object(stored)
     served = convert_to_served_version(stored, resource) if resource is not None else None

@@ -1,6 +1,6 @@
-"""Prepare a plan for restoring Kubernetes objects, which the user then confirms.
+"""Prepare a Kubernetes object restore plan for the user to confirm.
 
-This module also reports objects that the user may expect to be restored but that are not in the plan.
+Also reports omitted objects that the user might expect the plan to include.
 """
 
 from __future__ import annotations
@@ -46,12 +46,10 @@ def find_missing_contents(
 ) -> dict[str, tuple[StoredObject, ...]]:
     """Return the deleted objects that belong to a restored namespace or CRD but are not in the plan.
 
-    A selector can match a namespace or CRD without matching its objects, so that the namespace or CRD would be empty
-    after the restore. If a namespace itself was never deleted, deletions within it are assumed to be intentional and
-    are not reported.
+    If a selector matches a namespace or CRD but not its objects, it would be restored empty. Objects in a namespace
+    that was never deleted are ignored, because their deletion is assumed to be intentional.
 
-    The result is keyed by the KIND/NAME argument that selects the namespace or CRD. `find` must search the same source
-    that `matches` came from.
+    The result is keyed by the KIND/NAME of the namespace or CRD. `find` and `matches` must use the same source.
     """
     selected = {stored.identity for stored in matches.objects}
     emptied = [
@@ -173,7 +171,7 @@ class ObjectRestoreRequest:
 
 @dataclass(frozen=True, slots=True)
 class RestoreDraft:
-    """A restore plan that the user has not confirmed yet, and the source that its objects were read from."""
+    """An unconfirmed restore plan and its data source."""
 
     source: str
     matches: MatchedObjects
@@ -298,10 +296,10 @@ def _skip_routine_deletions(
     server: ObjectServer,
     warn: Callable[[str], object],
 ) -> RestoreDraft:
-    """Return a draft that undoes an earlier deletion if `draft` contains only routinely deleted objects.
+    """Fall back to an earlier deletion if `draft` contains only objects that Kubernetes deletes routinely.
 
-    For example, this prevents a recent pod deletion from hiding an earlier namespace deletion. `draft` is returned
-    unchanged if the user selected objects by name, or if the change log contains no suitable earlier deletion.
+    For example, a recent pod deletion should not hide an earlier namespace deletion. `draft` is returned unchanged if
+    the user selected objects by name, or if the change log has no suitable earlier deletion.
     """
     if request.selection.names or not draft.is_routine:
         return draft

@@ -60,10 +60,10 @@ def convert_for_server(resource: ApiResource, stored: StoredObject) -> StoredObj
 def dry_run_replace(
     stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer, *, scaled: bool = False
 ) -> tuple[KubernetesObject, KubernetesObject]:
-    """Replace the live object with the stored object in a dry run.
+    """Perform a dry-run update of the live object with its stored version.
 
-    Returns the resulting object and the version of the live object that the update was based on. Raises ResourceInvalid
-    if the update is not allowed, and ResourceMissing if the live object has been deleted.
+    Returns the resulting object and the live object that the update was based on. Raises ResourceInvalid if the update
+    is not allowed, and ResourceMissing if the live object has been deleted.
     """
     served = convert_for_server(resource, stored)
     if stored.builtin_kind == "Service":  # In other kinds, protobuf field 2 may be a string instead of a spec.
@@ -87,7 +87,7 @@ def dry_run_replace(
 def compare(
     stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer, *, scaled: bool = False
 ) -> tuple[FieldChange, ...]:
-    """Return the fields that restoring the stored object would change."""
+    """Return the fields that would change if the object were restored."""
     return diff_manifests(*dry_run_replace(stored, live, resource, server, scaled=scaled))
 
 
@@ -104,7 +104,7 @@ def has_autoscaler(stored: StoredObject, server: ObjectServer) -> bool:
 
 
 class ObjectDiffState(StrEnum):
-    """How a live object differs from its version in the source."""
+    """How a live object differs from the version to restore."""
 
     CHANGED = "changed"
     DELETED = "deleted"

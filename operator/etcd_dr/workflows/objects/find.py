@@ -60,7 +60,7 @@ def no_decryption(_key: bytes, value: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class ObjectHistory:
-    """A view of one Kubernetes cluster's objects in a key history. By default, `keys` matches every cluster."""
+    """Reads a Kubernetes cluster's objects from a `KeyHistory`. By default, any key prefix is accepted."""
 
     source: KeyHistory
     decrypt_value: DecryptValue = no_decryption
@@ -74,7 +74,7 @@ class ObjectHistory:
     def read(self, version: KeyVersion) -> StoredObject | None:
         """Decode one version of an etcd key into a Kubernetes object.
 
-        Returns None if the version is a deletion, or if the key does not hold an object of this cluster.
+        Returns None for tombstones and for keys that are not Kubernetes objects in this cluster.
         """
         # Never use this cluster's encryption keys on another cluster's data.
         if self.keys.parse_key(version.key) is None:
@@ -83,7 +83,7 @@ class ObjectHistory:
         return read_object(version.key, value, revision=version.revision, keys=self.keys)
 
     def at(self, revisions: Mapping[bytes, int]) -> Iterator[tuple[bytes, StoredObject]]:
-        """Yield a (key, object) pair for each key in `revisions`, as of the revision given for that key.
+        """Yield (key, object) for each key in `revisions`, read at its requested revision.
 
         Raises RevisionUnavailable if a requested revision has been compacted.
         """
@@ -92,10 +92,10 @@ class ObjectHistory:
                 yield key, stored
 
     def clusters(self, *, explicit_prefix: str | None = None) -> tuple[Self, ...]:
-        """Return a view of each Kubernetes cluster that is detected in the etcd data, sorted by key prefix.
+        """Return a view of each Kubernetes cluster found in the etcd data, sorted by key prefix.
 
-        On a live member, clusters are detected from their recent changes. `explicit_prefix` is always checked as well,
-        because a cluster may have no recent changes if its API server is down.
+        On a live member, detection relies on recent writes. `explicit_prefix` is always checked too, because a cluster
+        whose API server is down may have no recent writes.
         """
         return self.clusters_of(self._find_markers(explicit_prefix))
 
@@ -140,7 +140,7 @@ class ObjectHistory:
 
 @dataclass(frozen=True, slots=True)
 class ObjectDatabase(ObjectHistory):
-    """An `ObjectHistory` backed by a database file, which allows reading all live objects in one pass."""
+    """An `ObjectHistory` backed by a database file. It can read all live objects in one pass."""
 
     source: DatabaseHistory
 
@@ -160,9 +160,9 @@ HistoryT = TypeVar("HistoryT", bound=ObjectHistory)
 class ClusterChoice:
     """Selects one of several Kubernetes clusters that share an etcd cluster.
 
-    If `prefix` is set, the cluster with that key prefix is selected. If no prefix is set and there are several
-    candidates, `server_uid` is called to find the cluster that the API server belongs to. It returns that cluster's
-    UID, or an empty string if the UID is unknown.
+    If `prefix` is set, the cluster with that key prefix is selected. Otherwise, if there are several candidates, the
+    cluster is selected by UID. The `server_uid` callback returns the cluster UID reported by the API server, or an
+    empty string if it is unknown.
     """
 
     prefix: str | None = None
@@ -193,9 +193,9 @@ class ClusterChoice:
         on_unreadable: Callable[[bytes], object] = lambda _: None,
         max_buffered: int = _MAX_BUFFERED_RECORDS,
     ) -> Iterator[tuple[ObjectDatabase, StoredObject]]:
-        """Yield the cluster and object for each live key that passes `key_filter`.
+        """Yield (cluster, object) for each live key that matches `key_filter`.
 
-        The database is scanned once, or twice if more than `max_buffered` keys match.
+        If more than `max_buffered` keys match, the database is scanned twice.
         """
         markers: dict[bytes, KeyVersion] = {}
         buffered: list[tuple[bytes, memoryview]] | None = []
@@ -274,7 +274,7 @@ def find_live(database: ObjectDatabase, selection: ObjectSelector) -> MatchedObj
 
 
 def find_deleted(history: ObjectHistory, selection: ObjectSelector) -> MatchedObjects:
-    """Return the selected objects that were deleted since the last compaction, as they were before deletion.
+    """Return the last version of each matching object deleted since the last compaction.
 
     An object is included even if it has since been recreated. Raises RevisionUnavailable if etcd is compacted during
     the read.
@@ -361,10 +361,9 @@ def _find_dependents(owners: Iterable[StoredObject], others: Iterable[tuple[byte
 def _pending_deletions(
     history: ObjectHistory, deletions: Mapping[bytes, ObjectDeletion]
 ) -> dict[bytes, ObjectDeletion]:
-    """Return the upcoming deletions of objects that still exist but whose namespace or CRD is terminating.
+    """Return pending deletions for live objects whose namespace or CRD is terminating.
 
-    Kubernetes starts deleting these objects a few seconds after the namespace or CRD starts terminating. The delay can
-    be longer if an API is unresponsive.
+    Kubernetes starts deleting these objects after a few seconds, or later if an API is unresponsive.
     """
     terminating = {key: deletion for key, deletion in deletions.items() if deletion.is_terminating}
     holders = index_parent_deletions(terminating, history.keys)
@@ -404,9 +403,9 @@ def versions_of(history: ObjectHistory, selection: ObjectSelector) -> dict[bytes
         return selection.may_match_key(key) and history.parse_key(key) is not None
 
     def collect_selected() -> Iterator[KeyVersion]:
-        """Yield every change, and append the changes of the selected keys to `changes`.
+        """Yield all changes, and append those that affect the selected keys to `changes`.
 
-        All changes are needed to estimate timestamps, but keeping all of them would use too much memory.
+        Timestamp estimation needs every change, but storing them all would use too much memory.
         """
         for change in source.changes():
             if is_selected(change.key):

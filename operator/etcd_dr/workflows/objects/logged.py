@@ -117,9 +117,9 @@ class ExistingKeys:
     at: datetime | None = None
 
     def was_recreated(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
-        """Return whether a key that was deleted at the given revision and time has since been recreated.
+        """Return whether a key deleted at the given revision and time has since been recreated.
 
-        Always returns False if this set of keys was collected before the deletion.
+        Returns False if this key set predates the deletion.
         """
         is_newer = revision <= self.revision and (at is None or self.at is None or at <= self.at)
         return is_newer and hash(key) in self.keys
@@ -134,8 +134,8 @@ def _read_existing_keys(
 ) -> ExistingKeys:
     """Return the keys that currently exist in etcd, as reported by a live member.
 
-    If no member can be read, the keys are taken from the newest readable snapshot. If no snapshot is readable either,
-    the result is empty. `snapshots` must be ordered oldest first.
+    Falls back to the newest readable snapshot if no member is available, and returns an empty result if that also
+    fails. `snapshots` must be ordered oldest first.
     """
     if members is not None:
         with ExitStack() as stack:
@@ -172,7 +172,7 @@ class LoggedDatabase(OpenDatabase):
 
 
 class _LatestKeyState(NamedTuple):
-    """The state of a key after its latest change. A terminating object still exists, but its deletion has started."""
+    """The state of a key after its latest change. `exists` remains true while an object is terminating."""
 
     revision: int
     exists: bool
@@ -211,7 +211,7 @@ class LoggedObjects:
         return self.log.without_mismatches(self._bases).spans
 
     def covers(self, snapshot: Snapshot) -> bool:
-        """Return whether every object version in `snapshot` is also in the change log or its first base snapshot."""
+        """Return whether `snapshot` can be reconstructed from an earlier snapshot and the change log."""
         return any(snapshot in span.bases(self._bases)[1:] for span in self._spans)
 
     def gaps(self, since: datetime) -> list[UnrecordedInterval]:
@@ -244,7 +244,7 @@ class LoggedObjects:
                 yield HistoryWindow.of(database)
 
     def deletions(self, selection: ObjectSelector) -> Iterator[HistoryWindow]:
-        """Yield the history leading up to each recent deletion of a selected object, newest deletion first."""
+        """Yield a `HistoryWindow` for each recent deletion that matches `selection`, newest first."""
         before: int | None = None
         for _ in range(_MAX_DELETIONS):
             if (deleted := self._last_deletion(selection, before=before)) is None:
@@ -258,9 +258,9 @@ class LoggedObjects:
             before = min(before or deleted.revision, deleted.revision)
 
     def with_later_changes(self, window: HistoryWindow) -> HistoryWindow:
-        """Return a copy of `window` that can report whether its deleted objects were recreated later.
+        """Return a copy of `window` that uses the change log to detect recreated objects.
 
-        Call `deletions` first, because this method relies on the changes that `deletions` reads from the log.
+        Call `deletions` first to load the changes.
         """
         if not self._spans:
             return window
@@ -269,7 +269,7 @@ class LoggedObjects:
         )
 
     def deleted_since(self, selection: ObjectSelector, since: datetime) -> Iterator[ChangeEvent]:
-        """Yield the deletions of selected objects that have not been recreated, newest first.
+        """Yield deletion events for matching objects that are still deleted, newest first.
 
         Label selectors are ignored, because deletion records have no labels.
         """
@@ -377,11 +377,7 @@ class LoggedObjects:
 
     @cached_property
     def _complete_since_revision(self) -> int:
-        """The revision after which the change log is known to contain every change to the cluster.
-
-        The log is compared with the newest available state of the cluster. The value is `MAX_REVISION` if no such
-        revision is known.
-        """
+        """The revision after which the change log has no gaps, or `MAX_REVISION` if this is unknown."""
         newest = next((snapshot for snapshot in reversed(self._bases) if not snapshot.is_damaged), None)
         if self.members is not None or newest is None:
             return MAX_REVISION  # a recovery may have just restored objects without any events

@@ -67,9 +67,9 @@ _LIST_THRESHOLD = 50
 
 
 def detect_recreated_pvc(stored: StoredObject, live: KubernetesObject, server: ObjectServer) -> ObjectBlocker | None:
-    """Return a warning if a recreated PVC does not use its original volume although that volume is available.
+    """Return a warning if a recreated PVC is not bound to its original, still available volume.
 
-    This can happen because a StatefulSet or an operator recreates a deleted PVC immediately.
+    This can happen because StatefulSets and operators recreate deleted PVCs immediately.
     """
     if stored.builtin_kind != "PersistentVolumeClaim" or waits_for_volume(stored, live):
         return None
@@ -108,9 +108,9 @@ def _stateful_set(claim: StoredObject, resources: ApiResources, server: ObjectSe
 class ObjectRestoreOptions:
     """The user's options for an object restore.
 
-    If `revert_changed` is set, all modified objects are reverted to their stored state. If it is not set, an object is
-    reverted only if `selection` identifies it unambiguously by name. Selecting the object's namespace is not
-    sufficient, and neither is a name that matches objects in several namespaces.
+    If `revert_changed` is set, all modified objects are reverted to their stored state. Otherwise, an object is
+    reverted only if `selection` uniquely identifies it by name. Namespace selectors and names that match in several
+    namespaces do not count.
     """
 
     revert_changed: bool = False
@@ -199,7 +199,7 @@ class _ObjectPlanner:
         return list(objects.values())
 
     def _namespace(self, name: str) -> KubernetesObject | None:
-        """Return a live namespace, or None if it is missing or terminating."""
+        """Fetch a namespace. Return None if it is missing or terminating."""
         if name not in self.namespaces:
             resource = self.resources.for_kind("", "Namespace")
             try:
@@ -378,10 +378,9 @@ class _ObjectPlanner:
         return PlannedObject(with_empty_volume(stored), ObjectAction.CREATE, "the PVC gets a new, empty volume")
 
     def _find_missing_pvc(self, stored: StoredObject) -> str:
-        """Return the name of a missing PVC that a StatefulSet needs but that the plan does not restore.
+        """Return the name of a required PVC that is missing from both the cluster and the plan, or "".
 
-        Returns an empty string if there is no such PVC. If the StatefulSet were restored without the PVC, it would
-        create an empty volume and still appear healthy.
+        A StatefulSet restored without its PVC would create an empty volume and still appear healthy.
         """
         resource = self.resources.for_kind("", "PersistentVolumeClaim")
         for name in stateful_set_pvc_names(stored):

@@ -85,7 +85,7 @@ def _webhooks_for(resource: ApiResource, server: ObjectServer) -> tuple[str, ...
 
 @dataclass(frozen=True, slots=True)
 class ObjectRestorePorts:
-    """The dependencies and concurrency settings of an object restore. See `CallPool` for `slow_seconds`."""
+    """Dependencies and concurrency settings for restoring objects."""
 
     server: ObjectServer
     pause: Pause
@@ -158,7 +158,7 @@ class _ObjectRestoreRun:
         self._report_slow_requests()
 
     def drain_calls(self) -> None:
-        """Wait for the running requests that are not marked as slow, so that the reported progress is accurate."""
+        """Wait for in-flight requests so that progress is reported accurately. Slow requests are not awaited."""
         while self.calls.active:
             with suppress(ApiUnreachable, Cancelled):
                 self._handle_completion(self.calls.wait())
@@ -182,7 +182,7 @@ class _ObjectRestoreRun:
         self._report_blocker()
 
     def _check_dependencies(self, planned: PlannedObject, unfinished: Container[ObjectIdentity]) -> bool:
-        """Return whether an object's dependencies are restored. If not, record the object as blocked or failed."""
+        """Return whether an object's dependencies have been restored. If not, mark it as blocked or failed."""
         stored = planned.stored
         if failed := next((dependency for dependency in prerequisites_of(stored) if dependency in self._failed), None):
             self._failed.add(planned.identity)
@@ -326,10 +326,10 @@ def execute_confirmed_plan(
     write: Callable[[Sequence[PlannedObject]], Sequence[ObjectRestoreResult]],
     confirm: Callable[[Sequence[PlannedObject]], bool],
 ) -> ExecutedRestore:
-    """Execute a confirmed restore plan, and create a new plan for any objects that were edited in the meantime.
+    """Execute a confirmed restore plan, and replan any objects that have changed since it was created.
 
-    `confirm` shows the new plan and returns whether the user accepts it. If the user declines, each edited object is
-    reported with the outcome `changed-since` and with the fields that now differ from its stored version.
+    `confirm` shows the new plan and returns whether the user accepts it. If the user declines, those objects are
+    reported as `changed-since`, along with the fields that differ from the backup.
     """
     final_plan = {planned.identity: planned for planned in plan}
     results: dict[ObjectIdentity, ObjectRestoreResult] = {result.planned.identity: result for result in write(plan)}

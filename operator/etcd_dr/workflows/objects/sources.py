@@ -173,12 +173,12 @@ def open_live_snapshot(dependencies: LiveSnapshotDependencies) -> Iterator[OpenD
 
 @dataclass(frozen=True, slots=True)
 class HistoryWindow:
-    """The uncompacted history of one source, which usually covers a few minutes.
+    """The uncompacted history of a member or database file, typically a few minutes long.
 
     Attributes:
-        file: The source's database, or None if the source is a running member.
-        from_argument: The value of --from that selects the source, or an empty string if there is none.
-        update_deletion: Updates a deletion with any newer information about the object.
+    - `file`: The database file, or None for a running member.
+    - `from_argument`: The --from value that selects this source, or an empty string.
+    - `update_deletion`: A callback that adds newer information about an object to its deletion record.
     """
 
     source: str
@@ -204,12 +204,12 @@ class ObjectSources:
     """The sources that a command can read objects from.
 
     Attributes:
-        database: Opens the specified source. The default is the newest verified snapshot, or a live snapshot.
-        windows: Yields the history of the specified source. By default, it yields the members, the change log and then
-            the given number of stored snapshots. Each window is closed when the next one is requested.
+        database: Opens the specified source. Defaults to the newest verified snapshot or a live snapshot.
+        windows: Yields history windows from the specified source, closing each before the next. By default, reads the
+        members, the change log, and then the given number of stored snapshots.
         is_configured: Returns whether any member or store is configured.
-        versions: Yields one Kubernetes cluster's object versions from the change log, newest first.
-        logged: Yields the history before the latest deletions in the change log, unless a source was specified.
+        versions: Yields a Kubernetes cluster's object versions from the change log, newest first.
+        logged: Yields the change log history leading up to the latest deletions. Empty if a source was specified.
     """
 
     database: Callable[[], AbstractContextManager[OpenDatabase]]
@@ -221,7 +221,7 @@ class ObjectSources:
     def no_source_error(self) -> NoUsableMember:
         """Return the error to raise if no member or snapshot could be read.
 
-        An error is needed so that the user does not mistake this failure for a search that found nothing.
+        This distinguishes a failed search from an empty result.
         """
         return NoUsableMember(
             "cannot read from any member or stored snapshot"
@@ -283,7 +283,7 @@ def open_live_window(
 def stored_windows(
     snapshots: Iterable[Snapshot], *, dependencies: StoredSnapshotDependencies, limit: int
 ) -> Iterator[HistoryWindow]:
-    """Yield the history of up to `limit` undamaged snapshots, newest first. The input must be ordered oldest first."""
+    """Yield the key history from up to `limit` intact snapshots, newest first. Pass `snapshots` oldest first."""
     undamaged = [snapshot for snapshot in snapshots if not snapshot.is_damaged]
     for snapshot in undamaged[::-1][:limit]:
         with open_stored(snapshot, dependencies=dependencies) as database:
@@ -292,7 +292,7 @@ def stored_windows(
 
 @dataclass(frozen=True, slots=True)
 class ObjectLookup:
-    """The objects that a lookup found, and a description of their source for text and JSON output.
+    """The objects returned by a lookup, with source details for text and JSON output.
 
     `uid` identifies the Kubernetes cluster.
     """

@@ -126,7 +126,7 @@ def list_wal_files(directory: Path) -> list[Path]:
 def open_wal(directory: Path, *, stop: Callable[[], object]) -> Iterator[MemberWal]:
     """Open the WAL files and keep them open, so that they stay readable if etcd deletes them.
 
-    The files are not memory-mapped, because etcd truncates a file when it starts the next one.
+    The files are not memory-mapped, because etcd truncates them on rotation.
     """
     with ExitStack() as stack:
         files = _open_wal_files(directory, stack)
@@ -211,9 +211,9 @@ class WalHistory:
 
     @property
     def is_exact(self) -> bool:
-        """Whether the WAL changes that are newer than the database have the revision numbers that etcd assigned.
+        """Whether exact revision numbers are known for changes that exist only in the WAL.
 
-        If this is false, their revision numbers indicate only the order of the changes.
+        If false, the revision numbers indicate only the order of those changes.
         """
         return self._newer.is_exact
 
@@ -285,7 +285,7 @@ class WalHistory:
         return (key for key, _ in self.live())
 
     def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
-        """Return the version of each key at its requested revision, omitting keys that were absent or are unknown.
+        """Look up each key at its requested revision, omitting keys that are not found.
 
         Raises RevisionUnavailable if a revision is older than `compact_revision`.
         """
@@ -379,9 +379,9 @@ def _last_change(changes: list[KeyChange] | tuple[()], revision: int) -> KeyChan
 
 
 def _revisions_by_value(database: FileVersions, since: int) -> StoredRevisions:
-    """Return a mapping from (key, value hash) to revision for the recent records in the database.
+    """Map (key, value hash) pairs to revisions for recent database records.
 
-    If the same value was written to a key more than once, the pair is omitted, because its revision is ambiguous.
+    Pairs that occur more than once are omitted, because their revision is ambiguous.
     """
     revisions: dict[tuple[bytes, int], int] = {}
     live = (KeyVersion.parse(record) for _, record in database.live())

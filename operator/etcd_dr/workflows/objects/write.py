@@ -1,13 +1,13 @@
-"""Restore a single Kubernetes object by creating it, reverting it or leaving the existing object unchanged.
+"""Restore a single Kubernetes object by creating it, reverting it or leaving it unchanged.
 
-An object is sent as it was stored, except that its owner references are updated to the owners' new UIDs. The request
-specifies the original field manager, because the API server ignores field managers in the body of a new object.
+An object is sent as it was stored, except that its owner references are updated to the owners' new UIDs. The original
+field manager is passed as a parameter, because the API server ignores field managers in the body of a new object.
 Additional requests restore a custom resource's status, any other field managers and a PVC's volume binding. If an
 object must be recreated, it is deleted only after its replacement passes a dry run.
 
-If an object was missing when the plan was made, the first attempt creates it without checking whether it exists,
-because the server reports name conflicts. Later attempts read the object first. If an object was edited after the plan
-was made, it is reverted only if all resulting changes were already shown to the user.
+Objects that were missing at planning time are created without an existence check, because the server reports name
+conflicts. Retries read the object first. Objects edited since planning are reverted only if the user has already seen
+all resulting changes.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ class ObjectWriter:
         return self.resources.for_object(stored)
 
     def has_created(self, stored: StoredObject, live: KubernetesObject) -> bool:
-        """Return whether this writer created a live object, even if the response to the request was lost."""
+        """Return whether this writer created `live`, even if the create response was lost."""
         uid = str(live["metadata"]["uid"])
         manager = self._unconfirmed_creates.get(stored.identity)
         managers = live["metadata"].get("managedFields") or ()
@@ -155,10 +155,9 @@ class ObjectWriter:
         return replace_uids(body, self.uids)
 
     def complete(self, planned: PlannedObject, created: KubernetesObject, resource: ApiResource) -> ObjectRestoreResult:
-        """Restore the state that a create request cannot set, such as the status and the volume binding.
+        """Restore the fields that cannot be set on creation, such as the status and the volume binding.
 
-        Even if the server denies these updates, the object is reported as created, because the create request has
-        already succeeded.
+        If the server rejects these updates, the object still exists and is reported as created.
         """
         stored = planned.stored
         location = (resource, planned.stored.namespace, planned.stored.name)
@@ -261,9 +260,9 @@ class ObjectWriter:
     def _restore_managed_fields(
         self, stored: StoredObject, live: KubernetesObject, resource: ApiResource, *, written_as: str
     ) -> None:
-        """Restore an object's original `managedFields` entries, replacing the entry that the restore created.
+        """Reset a restored object's `managedFields` to their original values.
 
-        The update is retried after a conflict, because controllers often modify a new object immediately.
+        The update is retried on conflict, because controllers often modify a new object immediately.
         """
         location = (resource, stored.namespace, stored.name)
         managers = managed_fields(stored)
@@ -354,7 +353,7 @@ class RestoreBlocked(Exception):
 
 @dataclass
 class ObjectRestorer:
-    """Applies the planned action to individual objects. Several threads may restore different objects at once."""
+    """Restores individual objects according to the plan. Different objects can be restored concurrently."""
 
     server: ObjectServer
     writer: ObjectWriter
@@ -411,13 +410,10 @@ class ObjectRestorer:
         write: Callable[[PlannedObject], ObjectRestoreResult],
         dry_run: Callable[[PlannedObject], object],
     ) -> ObjectRestoreResult:
-        """Write an object, and handle the case in which the server rejects a Service's original addresses.
+        """Write an object, retrying a rejected Service with new addresses if the user allows it.
 
-        If the user allows new addresses, the Service is written again without its original addresses.
-
-        Address errors are hard to recognize, because they take many forms, such as an address that is in use, an
-        address that is out of range, or a dual-stack problem. The addresses are therefore considered the cause only if
-        the server accepts the Service without them.
+        Address errors take many forms (already in use, out of range, dual-stack mismatch). A rejection is therefore
+        attributed to the addresses only if the server accepts the Service without them.
         """
         try:
             return write(planned)
@@ -505,10 +501,10 @@ class ObjectRestorer:
     def _handle_concurrent_create(
         self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource
     ) -> ObjectRestoreResult:
-        """Return the restore result for an object that another client created after the plan was made.
+        """Return the restore result for an object that another client created after planning.
 
-        The object is not modified. If it differs from the stored version and the user asked to overwrite it, the result
-        is `CHANGED_SINCE`, so that the user can confirm the new changes.
+        The object is not modified. If it differs from the backup and an overwrite was requested, the result is
+        `CHANGED_SINCE`, so that the user can review the differences first.
         """
         stored = planned.stored
         uid = str(live["metadata"]["uid"])

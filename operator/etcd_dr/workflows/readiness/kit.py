@@ -80,7 +80,7 @@ def create_kit(
 ) -> tuple[Path, ...]:
     """Write a break-glass kit to `directory`, which must be empty.
 
-    `script` is the standalone point-in-time recovery script, which is empty if changes are not recorded.
+    `script` is the standalone point-in-time recovery script, or empty if the change log is disabled.
     """
     check_new_directory(directory)
     facts = replace(facts, archive=program.archive if program is not None else None)

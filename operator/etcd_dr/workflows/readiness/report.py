@@ -1,13 +1,12 @@
 """Reads the data for a monthly report from the store, and writes the signed report files.
 
-The store is listed once and is never modified. Records are read only for the snapshots that were taken or tested in a
-drill during the month, and for a few adjacent snapshots. The number of reads therefore does not depend on the size of
-the store.
+The store is listed once and never modified. To keep the number of reads independent of store size, records are read
+only for snapshots taken or tested during the month, plus a few on either side.
 
-A gap between backups can extend beyond the month. To measure such a gap, more snapshots are read until a verified
-snapshot is found both before and after the month, or until no snapshots remain.
+A gap between backups can cross a month boundary, so the search extends in both directions to the nearest verified
+snapshot, if any.
 
-Each file is written atomically. The report page is written last, so the files that it refers to already exist.
+Each file is written atomically. The report page is written last, so it never refers to a missing file.
 """
 
 from __future__ import annotations
@@ -83,11 +82,10 @@ def read_month(archive: Archive, month: Month) -> MonthFacts:
 
 
 def _deletions_recorded_since(catalog: Catalog, removals: Iterable[ListedRemoval]) -> datetime | None:
-    """Return the time since which snapshot deletions are known to be recorded, or None if it is unknown.
+    """Return when the store started recording snapshot deletions, or None if unknown.
 
-    The result is the time of the oldest removal record, or of the oldest manifest that references earlier snapshots.
-    Such a manifest counts as evidence because the same etcd-dr release introduced both these references and removal
-    records.
+    This is inferred from the oldest removal record, or the oldest manifest that references earlier snapshots. Both
+    features were added in the same etcd-dr release.
     """
     times = [removal.stored.modified_at for removal in removals]
     times += [snapshot.finished_at for snapshot in catalog.snapshots if snapshot.summary.previous is not None]
@@ -96,10 +94,10 @@ def _deletions_recorded_since(catalog: Catalog, removals: Iterable[ListedRemoval
 
 @dataclass(slots=True)
 class _MonthSelector:
-    """Selects the snapshots that must be read for a monthly report.
+    """Selects the snapshots to read for a monthly report.
 
-    The selection contains the snapshots taken during the month, plus `neighbors` snapshots before and after the month.
-    It also contains the snapshots that were tested in the month's drills or in the last few drills before the month.
+    These are the snapshots taken during the month, plus `neighbors` snapshots on either side. Snapshots tested by the
+    month's drills or by the drills immediately preceding them are also included.
     """
 
     month: Month
@@ -125,9 +123,9 @@ class _MonthSelector:
         return entries[max(0, start - self.neighbors) : end + self.neighbors]
 
     def covers_month(self, times: Sequence[datetime], verified_times: Iterable[datetime]) -> bool:
-        """Return whether enough snapshots have been read before and after the month.
+        """Return whether the snapshots read so far span the entire month.
 
-        In each direction, either a verified snapshot must have been found or all entries must have been read.
+        On each side of the month, the scan must have reached a verified snapshot or the end of the list.
         """
         start, end = self._month_bounds(times)
         verified = list(verified_times)

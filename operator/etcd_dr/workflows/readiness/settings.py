@@ -113,8 +113,8 @@ def read_store(target: Target, archive: Archive, *, with_recoveries: bool = Fals
 def lifecycle_problems(target: Target, archive: Archive, catalog: Catalog) -> tuple[LifecycleProblem, ...]:
     """Return the conflicts between the bucket's lifecycle rules and the cluster's retention policy.
 
-    If neither a schedule nor a retention policy is configured, no conflicts are reported, because it is unknown how
-    long snapshots should be kept. This is the case if the user specifies only `--store`.
+    Without a schedule or retention policy (for example, if only `--store` is specified), the retention period is
+    unknown and no conflicts are reported.
     """
     policy = target.retention.policy
     if target.watch is not None or (target.schedule is None and policy.is_empty):
@@ -175,9 +175,8 @@ def read_change_log_status(
 ) -> ChangeLogStatus | None:
     """Return the status of the change log, or None if there is no log and recording is disabled.
 
-    The log is listed even if recording is not configured, because the configuration on a workstation often omits the
-    recording settings. If the listing fails, the error is included in the status instead of being raised, because the
-    snapshots are still usable.
+    The store is always checked for a log, because workstation configurations often omit the recording settings. Listing
+    errors are reported in the status instead of raised, because the snapshots are still usable.
     """
     if target.watch is not None:
         return None
@@ -197,9 +196,9 @@ def objectives_of(target: Target) -> Objectives:
 
 
 def removal_policy(target: Target) -> RetentionPolicy:
-    """Return the policy that determines which snapshots may have been deleted.
+    """Return the retention policy in effect for the target.
 
-    The retention of external backups is unknown, so only the newest backup is assumed to be kept.
+    The policy for external backups is unknown, so assume that only the newest backup is kept.
     """
     return _UNKNOWN_POLICY if target.watch is not None else target.retention.policy
 

@@ -61,11 +61,11 @@ _SKIPPED_WITHOUT_STORE: StepFacts = {"skipped": "this recovery does not write to
 def await_joined(step: steps.AwaitJoined, execution: RecoveryExecution) -> StepFacts:
     """Wait until a joining member has created its write-ahead log (WAL).
 
-    The WAL shows that the member has finished querying the versions of its peers. In etcd releases up to at least
-    3.5.30, this query has no timeout, and a member does not respond to version queries until its own query is complete.
-    Two members that join at the same time would therefore deadlock (server/etcdserver/cluster_util.go, getVersion).
+    On startup, a member queries its peers' versions and does not answer their queries until it is done. The query has
+    no timeout (as of etcd 3.5.30), so two members that join at the same time would deadlock
+    (server/etcdserver/cluster_util.go, getVersion). The WAL is created after the query completes.
 
-    The step checks the WAL instead of the client port, because the port may not respond until the cluster has quorum.
+    The client port is not a usable signal, because it may not respond until the cluster has quorum.
     """
     processes = _EtcdProcessMonitor([step.node], execution)
     deadline = execution.limits.node_deadline
@@ -88,8 +88,8 @@ def await_joined(step: steps.AwaitJoined, execution: RecoveryExecution) -> StepF
 def await_members(step: steps.AwaitMembersStep, execution: RecoveryExecution) -> StepFacts:
     """Wait until the members serve requests, agree on a leader and are no longer learners.
 
-    Raises VerificationFailed immediately if the wrong cluster or member responds, and NodeFault if a member has failed
-    permanently. Raises MemberTimeout, listing the unmet conditions, if the deadline passes.
+    Raises VerificationFailed immediately if an unexpected cluster or member responds, and NodeFault if a member has
+    failed permanently. On timeout, raises MemberTimeout with the unmet conditions.
     """
     processes = _EtcdProcessMonitor(
         [planned.node for planned in execution.plan.steps if isinstance(planned, steps.StartEtcd)], execution
@@ -218,14 +218,13 @@ class _EtcdProcessMonitor:
 
 
 class _TalosLearnerPromoter:
-    """Promotes learners on Talos if the etcd API is configured, and detects learners that are stuck.
+    """Detects stuck learners on Talos, and promotes learners if etcd API access is configured.
 
-    A Talos node tries to join the cluster for 30 minutes, and tries to promote its learner for 10 minutes. It does not
-    retry the promotion after a reboot (siderolabs/talos#13710), and the Talos API has no method to promote a learner. A
-    stuck learner prevents the next node from joining.
+    Talos retries joining the cluster for 30 minutes and learner promotion for 10 minutes. It does not retry promotion
+    after a reboot (siderolabs/talos#13710), and the Talos API cannot promote a learner. A stuck learner prevents the
+    next node from joining.
 
-    Using the etcd API is also faster. The promotion takes about a second, whereas Talos 1.13 and earlier need one or
-    two minutes.
+    Promotion through the etcd API takes about a second, whereas Talos 1.13 and earlier take one to two minutes.
     """
 
     def __init__(self, step: steps.TalosAwaitMembers, execution: RecoveryExecution) -> None:
@@ -335,9 +334,9 @@ def _check_member_list(
     awaited: Sequence[Member],
     serving: Mapping[str, MemberStatus],
 ) -> None:
-    """Raise `ConditionNotMet` unless all responding members are listed and all expected members respond.
+    """Raise `ConditionNotMet` if a member is missing from the member list or is not responding.
 
-    On Talos, the second condition is not checked, because the step may query only the joining node.
+    On Talos, unresponsive members are ignored, because only the joining node might be queried.
     """
     responding_ids = {status.member_id for status in serving.values()}
     listed_ids = {member.id for member in members}
@@ -371,9 +370,9 @@ def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> S
 
 
 def _endpoints_on_nodes(step: steps.VerifyCluster, execution: RecoveryExecution) -> Sequence[str]:
-    """Return the etcd endpoints on the step's nodes, or all endpoints if none are on those nodes.
+    """Return the etcd endpoints on `step.contact_points`, or all endpoints if none match.
 
-    Other nodes are avoided because they may be down until a later recovery repairs them.
+    Other nodes are skipped because they may be down until a later recovery repairs them.
     """
     hosts = {url_host_port(f"//{node}")[0] for node in step.contact_points}
     endpoints = execution.ports.connector.endpoints

@@ -1,8 +1,8 @@
-"""Build and verify the data directories of a new cluster from the fetched source database.
+"""Build and verify the data directories of a new cluster from the source database.
 
 The database is restored once and reused for all members (see `MemberRestoreRequest.database`). In each directory, the
-WAL must contain the IDs from the plan, and the database must have the HashKV that was predicted from the source. An
-existing directory is rebuilt only if it fails these checks.
+IDs in the WAL must match the plan, and the database's HashKV must match the value computed from the source. An existing
+directory is rebuilt only if it fails these checks.
 """
 
 from __future__ import annotations

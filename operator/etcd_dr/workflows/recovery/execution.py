@@ -179,13 +179,13 @@ class SharedRestore:
         self._has_failed = False
 
     def restore(self, restore: Callable[[Path | None], Path]) -> None:
-        """Run the `restore` callback, allowing it to reuse the database that the first caller restored.
+        """Run the `restore` callback, sharing the first call's database with later calls.
 
-        The callback receives the path of the first restored database, or None on the first call. It must return the
-        path of the database that it created.
+        The callback receives the path of that database, or None on the first call. It must return the path of the
+        database that it created.
 
-        Later callers wait for the first call to finish. If the first call failed, they raise Cancelled, so that the
-        error is reported only once. The next run of the recovery attempts the restore again.
+        Later calls block until the first call finishes. If it fails, they raise Cancelled, so the error is reported
+        only once. Rerunning the recovery retries the restore.
         """
         with self._restore_lock:
             if self._has_failed:
@@ -248,7 +248,7 @@ class RecoveryExecution:
         return self.ports.limits
 
     def facts_of(self, *kinds: str, node: str = "", member: str = "") -> StepFacts | None:
-        """Return the results of the last completed step of the given kinds, or None if there is no such step.
+        """Return the results of the last completed step that has one of the given kinds, or None.
 
         Steps that were undone are ignored.
         """

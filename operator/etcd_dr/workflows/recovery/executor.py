@@ -1,12 +1,12 @@
-"""Execute or undo the steps of a recovery plan, and write a journal entry before and after each step.
+"""Executes or undoes the steps of a recovery plan, writing a journal entry before and after each step.
 
 - The steps of a phase run concurrently. If a step fails, the others finish, but the next phase does not start.
-- Steps must be idempotent, because an interrupted step runs again when the recovery is resumed. Each step returns the
-  values that later steps and the report need, or raises an error.
+- Steps must be idempotent, because an interrupted step runs again on resume. A step's return values are available to
+  later steps and to the report.
 - Cancellation is checked between steps and while a step is waiting.
-- Local files can be missing if the recovery started on another machine. They are recreated if they are still needed.
-- If an etcd process that the recovery started has exited, it is restarted when the recovery is resumed. This is
-  necessary because some service managers stop restarting etcd before the user has fixed the problem.
+- Local files may be missing if the recovery started on another machine. They are recreated as needed.
+- On resume, etcd is restarted if an earlier step started it and it has since exited, because some service managers give
+  up after repeated failures.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ def _group_by_phase(steps: Sequence[Step]) -> list[list[Step]]:
 
 
 def _pending_step_ids(execution: RecoveryExecution) -> set[str]:
-    """Return the IDs of the unfinished steps, and of finished steps whose results are needed but were lost."""
+    """Return the IDs of unfinished steps, and of steps that must be rerun because their results were lost."""
     steps = execution.plan.steps
     done = execution.recorder.progress.done
     pending = {step.id for step in steps if step.id not in done}
@@ -214,7 +214,7 @@ def _run_phase(steps: Sequence[Step], execution: RecoveryExecution, *, undo: boo
 
 
 def _run_step(step: Step, execution: RecoveryExecution, *, undo: bool) -> EtcdDrError | None:
-    """Execute or undo a step, and return its error, or None on success. Journal write errors are raised."""
+    """Execute or undo a step. Return its error, or None on success. Journal write errors propagate."""
     recorder = execution.recorder
     clock = execution.context.clock
     handler = STEP_HANDLERS[step.kind]

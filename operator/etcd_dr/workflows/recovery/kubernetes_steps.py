@@ -1,9 +1,9 @@
-"""Final recovery steps that restart and verify a Kubernetes control plane that is run by the kubelet.
+"""Final recovery steps that restart and verify a kubelet-managed Kubernetes control plane.
 
-- Each node's kube-apiserver is queried directly, with that node's admin kubeconfig.
-- If an API server is inaccessible, for example because of a firewall, the journal records that the check was skipped.
-  The step does not fail, because etcd has already been verified.
-- The steps use an object's revision to determine whether the object was restored or was written after the restore.
+- Each node's kube-apiserver is queried directly, using that node's admin kubeconfig.
+- If an API server is inaccessible, for example because of a firewall, the check is recorded as skipped. The step does
+  not fail, because etcd has already been verified.
+- Revisions are used to distinguish restored objects from objects written after the restore.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ class _ApiServerInaccessible(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _ApiServerPoller:
-    """Polls one node's kube-apiserver until a check passes or the monotonic time `expires_at` is reached.
+    """Polls a node's kube-apiserver until a check passes or the monotonic deadline `expires_at` is reached.
 
-    If connection attempts still get no response after `dropped_seconds`, the server is considered inaccessible from
-    this machine. If the server were only stopped, the node would refuse the connection instead of dropping the packets.
+    If connections still time out after `dropped_seconds`, the server is considered unreachable from this machine,
+    because a stopped server would cause "connection refused" instead.
     """
 
     node: str
@@ -123,14 +123,13 @@ def _open_api_server(
 
 
 def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecution) -> StepFacts:
-    """Start the control plane on one node before the other nodes, and wait until a test pod has run.
+    """Start the control plane on the first node, and wait until a test pod has run.
 
     Node errors and timeouts are recorded in the journal but do not fail the step.
 
-    The kubelet is restarted while kube-apiserver starts, because a later restart would interrupt pod startup.
-    kube-scheduler and kube-controller-manager are started only after kube-apiserver responds. If they started before
-    kube-apiserver had loaded its RBAC roles, their requests would be denied, and they would wait 2 to 4.4 seconds
-    before retrying leader election (client-go, leaderelection).
+    The kubelet is restarted while kube-apiserver is starting, because a later restart would interrupt pod startup.
+    kube-scheduler and kube-controller-manager start only after kube-apiserver responds. Until it has loaded its RBAC
+    roles, it would deny their requests, delaying leader election by 2 to 4.4 seconds (client-go, leaderelection).
     """
     clock = execution.context.clock
     node = execution.node(step.node)
@@ -159,7 +158,7 @@ def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecuti
 def restart_kubelet(step: steps.RestartKubelet, execution: RecoveryExecution) -> StepFacts:
     """Restart the node's kubelet.
 
-    A failed restart is only logged, because another supervisor may manage the kubelet.
+    Failures are logged, not raised, because the kubelet may be managed externally.
     """
     if (execution.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
         return {
@@ -232,9 +231,9 @@ def _run_test_pod(poller: _ApiServerPoller) -> StepFacts:
 
 
 def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFacts:
-    """Wait until the control-plane nodes are ready and are endpoints of the `kubernetes` Service.
+    """Wait until the control-plane nodes are ready and listed in the `kubernetes` Service endpoints.
 
-    The result lists any nodes whose kubelets have not reported since the restore.
+    The result lists nodes with no kubelet heartbeat since the restore.
     """
     restored_revision = _restored_revision(execution)
     deadline = execution.limits.call_deadline
@@ -274,7 +273,7 @@ def _query_any_api_server(
 
 
 def _release_stale_leases(server: ApiServer, execution: RecoveryExecution) -> list[str]:
-    """Release the restored leader election leases, and return the names of their components.
+    """Release the restored leader election leases, and return the affected component names.
 
     This is safe because the recovery has stopped the lease holders.
     """

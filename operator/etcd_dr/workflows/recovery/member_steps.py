@@ -1,12 +1,11 @@
 """Recovery steps that change the membership of a running cluster, free database space and disarm alarms.
 
-- `RecoveryMemberClient` uses the etcd API if a step lists endpoints, and the Talos API if the step lists nodes.
+- `RecoveryMemberClient` uses the etcd API if a step specifies endpoints, and the Talos API if it specifies nodes.
 - The Talos API cannot compact the database, compute hashes or write keys. These operations require etcd client
   certificates.
 - The steps are idempotent, because they look up members by ID or peer URLs.
-- Unless space has been freed, etcd raises a disarmed NOSPACE alarm again on the next write. A later step writes a test
-  key to detect this. If the etcd API is unavailable, the database sizes are checked instead, before the alarm is
-  disarmed.
+- If the database is still full, the next write triggers the NOSPACE alarm again. To detect this, a test key is written
+  after the alarm is disarmed. Without the etcd API, the database sizes are checked before disarming instead.
 """
 
 from __future__ import annotations
@@ -79,10 +78,10 @@ class _EtcdApiMemberClient:
         return self.member.member_list(linearizable=True, deadline=self.execution.limits.call_deadline).members
 
     def has_quorum(self) -> bool:
-        """Return whether the member has quorum in the cluster being recovered.
+        """Return whether the member is part of the target cluster's quorum.
 
-        Return False if it has quorum in a different cluster, such as one that its node bootstrapped separately. Raises
-        EtcdError if it has no quorum.
+        Returns False if it belongs to another cluster with quorum, such as a separately bootstrapped one. Raises
+        EtcdError if there is no quorum.
         """
         deadline = self.execution.limits.call_deadline
         cluster_id = self.execution.cluster_id
@@ -187,10 +186,10 @@ def open_member(address: str, step: steps.MemberStep, execution: RecoveryExecuti
 
 @contextmanager
 def open_member_with_quorum(step: steps.MemberStep, execution: RecoveryExecution) -> Iterator[RecoveryMemberClient]:
-    """Yield a client for the first member that has quorum in the cluster being recovered.
+    """Yield a client for the first cluster member that has quorum.
 
-    If no member is usable, the last error is raised. However, if any member denied access, AccessDenied is raised
-    instead, because it is more useful to the user.
+    If no member is usable, the last error is raised. An AccessDenied error from any member takes precedence, because it
+    is more informative.
     """
     failure: EtcdError | None = None
     for address in step.contact_points or execution.ports.connector.endpoints:
@@ -269,7 +268,7 @@ def add_learner(step: steps.AddLearner, execution: RecoveryExecution) -> StepFac
 
 
 def remove_learner(step: steps.AddLearner, execution: RecoveryExecution) -> StepFacts:
-    """Remove the learner that the step added, unless it has since become a voting member."""
+    """Undo an `AddLearner` step by removing the learner, unless it has been promoted."""
     return {
         "removed": _remove_matching(
             step, execution, lambda member: member.is_learner and _has_urls(member, step.peer_urls)
@@ -419,11 +418,11 @@ def compact_history(step: steps.CompactHistory, execution: RecoveryExecution) ->
 
 
 def _is_restored_within_quota(member: RecoveryMemberClient, execution: RecoveryExecution) -> bool:
-    """Return whether the cluster was newly restored and its database is within the quota.
+    """Return whether the cluster was just restored and its database is within the quota.
 
-    The answer is not always known when the plan is created. If the data came from a surviving member, checking for a
-    NOSPACE alarm is sufficient, because a full database includes that alarm. For other sources, such as a snapshot with
-    replayed changes, the database size is checked as well.
+    This cannot always be determined during planning. Data from a surviving member only needs a NOSPACE check, because
+    the alarm is stored in the database. For other sources, such as a snapshot with replayed changes, the database size
+    is also checked.
     """
     if execution.plan.expected is None or any(alarm.kind == "NOSPACE" for alarm in member.alarms()):
         return False

@@ -1,8 +1,8 @@
-"""Recovery steps that use a shell on the nodes to stop and start services, and to copy and replace data.
+"""Recovery steps that run shell commands on nodes to stop and start services and to copy and replace data.
 
 - Each node records its original state under the recovery ID (see `ports/control_plane.py`). A step can therefore be
-  repeated or undone, even if the node's response to the first attempt was lost.
-- etcd is stopped again before a data directory is moved, in case etcd was restarted and is writing to the directory.
+  retried or undone, even if the node's response was lost.
+- etcd is always stopped before its data directory is moved, in case it has restarted and is writing to the directory.
 - Existing companion files (control-plane files) are overwritten only at the user's request.
 """
 
@@ -103,7 +103,7 @@ def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
 
 
 def _final_revision(node: Node, execution: RecoveryExecution) -> StepFacts:
-    """Return the final revision of a stopped member as a step result.
+    """Return a step result with a stopped member's last revision.
 
     The recovery report uses this revision to count the writes made since the plan was created. The result is empty if
     the revision is not needed or cannot be read.

@@ -211,7 +211,7 @@ def _start_query(
 ) -> Callable[[], ProbeResult[ValueT]]:
     """Start `query` in a thread, and return a function that waits for the result.
 
-    The returned function stops waiting shortly after the monotonic time `until`.
+    The wait times out shortly after the deadline `until` (monotonic clock).
     """
     results: list[ProbeResult[ValueT]] = [ProbeResult.failed(timeout_failure)]
 
@@ -289,7 +289,7 @@ def _read_member_hashes(
 
 @dataclass(frozen=True, slots=True)
 class PlanAuthor:
-    """The user (`user@host`) who creates a plan, and the etcd-dr version that is used to create it."""
+    """The user (`user@host`) and etcd-dr version that created a plan."""
 
     made_by: str
     tool_version: str
@@ -333,7 +333,7 @@ def propose_recovery(
 ) -> tuple[Candidate, ...]:
     """Return all candidate recovery methods, least destructive first.
 
-    `log_reading` must be the result of `read_log` with the same options. Raises SnapshotNotFound or SnapshotAmbiguous.
+    `log_reading` must come from a `read_log` call with the same options. Raises SnapshotNotFound or SnapshotAmbiguous.
     """
     database_usage = quota_usage_by_member(result.gathered.observation)
     return propose_candidates(
@@ -350,10 +350,10 @@ def plan_recovery(
     options: PlanOptions = DEFAULT_OPTIONS,
     find_lost: Callable[[Snapshot], MissingCompanions] | None = None,
 ) -> Plan:
-    """Create a plan for the recovery method `chosen`.
+    """Create a recovery plan.
 
-    If `chosen` is None, the method specified in `options` is used. If `options` specifies no method, the recommended
-    method is used. `find_lost` reports which of a snapshot's companion files are missing from the nodes.
+    The recovery method is `chosen`, falling back to the method in `options` and then to the recommended method.
+    `find_lost` reports which of a snapshot's companion files are missing from the nodes.
 
     Raises NothingPossible if no method can be used, and UsageError if there is nothing to recover.
     """
@@ -384,11 +384,10 @@ def snapshot_with_companions(result: AssessmentResult, candidate: Candidate) -> 
 
 
 def current_plan_facts(plan: Plan, result: AssessmentResult) -> PlanFacts:
-    """Return the current values of the facts that the plan depends on.
+    """Recompute the plan's `PlanFacts` from a new assessment.
 
-    `result` must be based on the same user declarations about lost and intact members as the plan. If the plan's
-    snapshot is missing or damaged, the returned snapshot ID is empty. If the store is unavailable, the snapshot is
-    assumed to still exist.
+    The assessment must declare the same members lost or intact as the plan did. If the plan's snapshot is missing or
+    damaged, the returned snapshot ID is empty. If the store is unavailable, the snapshot is assumed to still exist.
     """
     snapshot_id = plan.facts.snapshot_id
     catalog = result.catalog.value

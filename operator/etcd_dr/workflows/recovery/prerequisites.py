@@ -100,9 +100,9 @@ def check_plan(
 
 
 def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
-    """Check the local disk space and the bootstrap node for restoring a Talos cluster that still has quorum.
+    """Check the restore prerequisites of a healthy Talos cluster: local disk space and a bootstrap node.
 
-    This function is used instead of `check_plan`, because the planner never creates a plan that wipes such a cluster.
+    `check_plan` cannot be used, because the planner refuses to wipe a Talos cluster that has quorum.
     """
     database_bytes = snapshot.summary.database_bytes
     yield _check_local_disk(local_bytes_needed(database_bytes, assessment.members), ports)

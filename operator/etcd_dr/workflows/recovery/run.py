@@ -331,9 +331,9 @@ class _RecoveryRun:
             self.execution.ports.pause(_POLL_INTERVAL_SECONDS)
 
     def block_scheduling(self) -> bool:
-        """Prevent the platform from starting members automatically, if the plan acts on any nodes.
+        """Keep the platform from starting members automatically. No-op if the plan affects no nodes.
 
-        Return True if this call blocked scheduling.
+        Return True if this call added the block.
         """
         control_plane = self.execution.ports.control_plane
         deadline = self.execution.limits.node_deadline

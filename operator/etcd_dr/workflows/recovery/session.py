@@ -1,6 +1,6 @@
-"""The recovery session that `etcd-dr recover` and the EtcdRecovery controller share.
+"""The recovery session used by `etcd-dr recover` and the EtcdRecovery controller.
 
-Assessing and planning do not change the cluster.
+Assessment and planning do not modify the cluster.
 """
 
 from __future__ import annotations
@@ -85,8 +85,7 @@ IDENTITY_FLAG = "--identity FILE"
 class SessionDependencies(Protocol):
     """Builds the adapters that a recovery session needs.
 
-    The methods receive the current target or session as an argument, because encryption keys can be added to a session
-    after it is opened.
+    Encryption keys can be added to an open session, so the methods take the current target or session as an argument.
     """
 
     def decoder(self, target: Target) -> Decoder: ...
@@ -128,9 +127,9 @@ class SessionDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RecoveryChoice:
-    """The user's plan options, and the members that the user declared lost or intact.
+    """The user's recovery options, including the members declared lost or intact.
 
-    `flags` contains the same choices as command-line options, each preceded by a space.
+    `flags` is the equivalent command-line string, with a leading space.
     """
 
     statements: Mapping[str, UserDeclaration] = field(default_factory=dict)
@@ -311,9 +310,9 @@ class RecoverySession:
             return None  # a recovery reports the error when it tries to acquire the lock
 
     def _try_key(self, snapshot: Snapshot | None) -> tuple[EtcdDrError | None, str]:
-        """Try to decrypt a snapshot, and return an error and a message for the user.
+        """Test whether a snapshot can be decrypted, and return (error, message).
 
-        The error is None unless the decryption key is missing or unusable. A missing key does not rule out a restore,
+        The error is set only if the decryption key is missing or unusable. A missing key does not rule out a restore,
         because the plan can be run on another machine that has the key.
         """
         if snapshot is None or self.store is None or not snapshot.summary.is_encrypted:
@@ -384,7 +383,7 @@ class RecoverySession:
             self._warn_about_old_key(encryption.recipients)
 
     def _warn_about_old_key(self, derived_recipients: Sequence[str]) -> None:
-        """Warn if the recovery would encrypt snapshots with different keys than the newest snapshot uses.
+        """Warn if the recovery and the newest snapshot use different encryption keys.
 
         This can happen after a key rotation.
         """
@@ -454,9 +453,9 @@ class RecoverySession:
     def ports(
         self, *, trust_unsigned: Sequence[str] = (), confirm_manual_step: Callable[[ManualStep], bool] | None = None
     ) -> RecoveryPorts:
-        """Return the dependencies that are needed to run a recovery.
+        """Return the dependencies needed to run a recovery.
 
-        `trust_unsigned` lists the full IDs of recoveries whose stored records are accepted without a trusted signature.
+        `trust_unsigned` lists full recovery IDs. Records of these recoveries are accepted without a trusted signature.
         """
         dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
         return replace(dependencies, confirm_manual_step=confirm_manual_step)

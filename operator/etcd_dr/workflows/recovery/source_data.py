@@ -1,15 +1,15 @@
-"""Fetch and verify the source database of a recovery, from the store or from a surviving member.
+"""Fetch and verify the database to recover, from the store or from a surviving member.
 
-- A database is accepted only if it has the expected digest and HashKV, and every page is readable. The same applies to
-  the additional copies that are written during the download (`MemberRestoreRequest.early_copies`). A previously fetched
-  file is reused only if its digest still matches.
-- For a point-in-time recovery, the change log segments are looked up again. Since the plan was created, they may have
-  been merged, or a later snapshot may have shown them to be incorrect.
+- The database must have the expected digest and HashKV, and every page must be readable. This also applies to copies
+  written during the download (`MemberRestoreRequest.early_copies`). A previously fetched file is reused only if its
+  digest still matches.
+- For a point-in-time recovery, the change log segments are listed again, because they may have been merged, or
+  invalidated by a later snapshot, since planning.
 - If etcd authentication is enabled, the configured user's password is set in the fetched database. If that write is
-  interrupted, the digest no longer matches, so the database is fetched again. If logging in to the restored cluster
-  would be impossible, the recovery stops before it changes any node.
-- If the database records an unfinished downgrade to etcd 3.4, the downgrade is canceled, because it would prevent etcd
-  3.5 from starting (docs/runbooks/findings.md).
+  interrupted, the digest no longer matches, so the database is fetched again. If etcd-dr would be unable to log in to
+  the restored cluster, the recovery stops before changing any node.
+- Any unfinished downgrade to etcd 3.4 is canceled, because it would prevent etcd 3.5 from starting
+  (docs/runbooks/findings.md).
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def fetch_from_store(step: FetchSnapshot, execution: RecoveryExecution) -> StepF
 
 
 def early_copy_paths(execution: RecoveryExecution) -> list[Path]:
-    """Return the paths of the extra database copies to write during the download.
+    """Return the paths for database copies made during the snapshot download.
 
     There is one path for each member except the first. The list is empty if all members can share one local file.
     """
@@ -345,7 +345,7 @@ def _patch_database(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExec
 
 
 def _patch_password(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
-    """Update the configured user's password in the database file if it differs from the configured password.
+    """Update the etcd user's password in the database file to match the configuration.
 
     If the file is modified, its trailing checksum is removed.
     """

@@ -124,9 +124,8 @@ class ReadOnlyTalosControlPlane:
 def read_talos_report(node: TalosNode, *, name: str, deadline: float, for_assessment: bool = True) -> TalosReport:
     """Query a Talos node's state. Raises EtcdError if the node's services cannot be listed.
 
-    `deadline` applies to each request. If `for_assessment` is False, the node's clock and the member list are not
-    queried. Steps that poll a node use this option, because the clock is needed only to determine the age of log lines,
-    and the member list request times out if there is no quorum.
+    `deadline` applies to each request. When polling, pass `for_assessment=False` to skip the clock query (needed only
+    to compute the age of log lines) and the member list request (which times out without quorum).
     """
     services: tuple[ServiceReport, ...] = TALOS_QUERIES["services"](node, deadline)
     etcd = next((service for service in services if service.id == "etcd"), None)
@@ -170,8 +169,8 @@ def describe_etcd_service(talos: TalosReport) -> str:
 def is_serving(execution: RecoveryExecution, name: str, talos: TalosReport) -> bool:
     """Return whether etcd is running on the node and has quorum.
 
-    Talos runs its health check only 5 s after startup and then every 20 s. To avoid that delay, this function performs
-    its own quorum read if Talos does not report etcd as healthy.
+    The Talos health status can lag, because it is checked 5 s after startup and then every 20 s. If Talos does not
+    report etcd as healthy, this falls back to a quorum read.
     """
     if talos.etcd.state != "Running":
         return False

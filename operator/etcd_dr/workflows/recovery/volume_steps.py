@@ -1,9 +1,9 @@
 """Recovery steps that reattach, validate or abandon the PersistentVolumes of a StatefulSet.
 
 - A volume is marked as abandoned before it is unbound from its PVC, so that a later recovery does not mistake it for
-  the volume that holds the member's data.
-- If the recovery is aborted, each PVC is bound to its previous volume again. The volume that the recovery had attached
-  returns to the Released state. That volume is marked as abandoned only if it turned out to be unusable.
+  the member's current volume.
+- If the recovery is aborted, each PVC is rebound to its previous volume. The replacement volume returns to the Released
+  state, and is marked as abandoned only if it is unusable.
 """
 
 from __future__ import annotations
@@ -70,14 +70,14 @@ def unbind_volume(step: steps.BindVolume, execution: RecoveryExecution) -> StepF
 
 
 def _rejection_reason(step: steps.BindVolume, execution: RecoveryExecution) -> str:
-    """Return the reason why a reattached volume is unusable, or an empty string if it is still usable.
+    """Return why a reattached volume is unusable, or an empty string if it is usable.
 
-    After an aborted recovery, an unusable volume should not be recommended again. A volume can pass validation but lack
-    Raft entries that its member had acknowledged. This is detected only when the leader contacts the member, which then
-    exits with "tocommit is out of range".
+    This keeps a bad volume from being recommended again after an aborted recovery. A volume can pass validation but
+    lack acknowledged Raft entries, in which case the member exits with "tocommit is out of range" when the leader
+    contacts it.
 
-    If the other members are serving requests, the volume is therefore rejected after any failed cluster check. This is
-    safe because the member can be replaced without data loss.
+    Any failed cluster check therefore disqualifies the volume, provided that the other members are serving requests.
+    The member can then be replaced without data loss.
     """
     check = next(planned for planned in execution.plan.steps if isinstance(planned, steps.CheckVolumes))
     latest_entries = {

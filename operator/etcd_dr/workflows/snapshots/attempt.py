@@ -315,11 +315,11 @@ class SnapshotAttempt:
         return connection.status(deadline=deadline)
 
     def _request_early_hash(self, pool: ThreadPoolExecutor, revision: int) -> None:
-        """Request a member's hash during the transfer, at a revision that the snapshot is certain to contain.
+        """Request a member's hash while the snapshot is still streaming. The snapshot must contain `revision`.
 
-        When this method is called, the snapshot's content can no longer change. The queried member first catches up
-        with the leader, so it has applied every compaction that the snapshot includes. The hash can therefore be
-        compared with the snapshot, even if the cluster compacts the snapshot's revision soon afterward.
+        The snapshot's contents are already fixed. The member catches up with the leader before hashing, so it has
+        applied every compaction in the snapshot. Requesting the hash early allows verification even if the revision is
+        compacted soon afterward.
         """
         witness = self._early_witness()
         limits = self.dependencies.limits

@@ -1,15 +1,16 @@
-"""Writes a snapshot file whose revision has already been increased (bumped).
+"""Writes a snapshot file with a bumped revision.
 
 k3s, RKE2, k0s and Talos do not bump the revision when they restore a snapshot, so the restored cluster reuses revision
-numbers. A controller then misses every change until the cluster's revision exceeds the last revision that the
-controller has seen.
+numbers. Controllers then miss all changes until the cluster passes their last observed revision.
+
+The steps are:
 
 1. Check that an installed etcd tool can bump the revision, and that there is enough disk space.
-2. Download the database and restore it as a single-member cluster. Bump the revision by the same amount as in a
-   recovery.
-3. Check that the revision is bumped, that older revisions are compacted, and that HashKV has the value predicted from
-   the source. A matching hash shows that no etcd keys have changed.
-4. Write the database followed by its SHA-256 checksum, which is etcd's snapshot format.
+2. Download the database and restore it as a single-member cluster, with the same revision bump that a recovery would
+   use.
+3. Verify that the revision was bumped and that older revisions are compacted. Compare HashKV with the expected value to
+   confirm that no keys changed.
+4. Write the result in etcd's snapshot format: the database followed by its SHA-256 checksum.
 """
 
 from __future__ import annotations
@@ -72,8 +73,8 @@ class RevisionBumpDependencies(SingleMemberRestoreDependencies, Protocol):
 class BumpedSnapshotFile:
     """An unencrypted snapshot file with a bumped revision.
 
-    `bump` is the amount that was added, and `revision` is the resulting revision. If the source database was built from
-    the change log, `built` describes that database.
+    `bump` is the increment, and `revision` is the new revision. `built` describes the source database if it was built
+    from the change log.
     """
 
     path: Path
@@ -93,9 +94,9 @@ def fetch_bumped(
     overwrite: bool = False,
     known: Sequence[Snapshot] = (),
 ) -> BumpedSnapshotFile:
-    """Write the database of a restore point to `destination` with a bumped revision.
+    """Write a restore point's database to `destination` with a bumped revision.
 
-    `known` contains all of the cluster's snapshots, oldest first. Raises ToolMissing, ToolFailed or any error of
+    `known` lists the cluster's snapshots, oldest first. Raises ToolMissing or ToolFailed, and propagates errors from
     `fetch_restore_point`. A failure leaves no partial file.
     """
     server = server_version(restore_point.snapshot.manifest)
@@ -156,10 +157,10 @@ def restore_single_member(
     bump_revision: int = 0,
     checks_trailer: bool = True,
 ) -> None:
-    """Restore an unencrypted snapshot as the only member of a new cluster.
+    """Restore an unencrypted snapshot into a new single-member cluster.
 
-    If the snapshot records an unfinished downgrade to etcd 3.4, the file `plain` is modified to cancel the downgrade,
-    because the downgrade would prevent etcd 3.5 from starting. Errors from `Restorer.restore` propagate.
+    Modifies `plain` in place to cancel any pending downgrade to etcd 3.4, which would prevent etcd 3.5 from starting.
+    Errors from `Restorer.restore` propagate.
     """
     downgrade_patch = boltdb.end_of_downgrade(plain)
     if downgrade_patch is not None:

@@ -65,16 +65,16 @@ def read_catalog(
     extends_index: bool = False,
     choose: Callable[[list[SnapshotFolder]], list[SnapshotFolder]] | None = None,
 ) -> Catalog:
-    """Read the snapshot catalog of the cluster that the archive belongs to.
+    """Read a cluster's snapshot catalog from its archive.
 
-    - `newest` limits the number of snapshots to read, and skips the search for vanished snapshots.
+    - `newest` limits the number of snapshots to read, and skips the check for missing snapshots.
     - `choose` receives all committed folders in chronological order and returns the folders to read.
-    - `with_verifications=False` omits verification results, so no snapshot counts as verified.
+    - `with_verifications=False` omits verification results, so all snapshots appear unverified.
     - `with_expired` includes external backups that the backup tool has deleted.
     - `with_recoveries` includes the most recent recovery that restored a snapshot.
     - `with_hidden=False` skips the search for snapshots that are hidden by delete markers.
-    - `extends_index` adds the records to the catalog index. The index uses a tenth as much memory as the records, and
-      can be saved to the store. Use this option in long-running processes.
+    - `extends_index` adds the records to the catalog index, which uses 90% less memory and can be saved to the store.
+      Use this option in long-running processes.
 
     Raises StoreError if the store cannot be listed, or if none of the listed records can be fetched.
     """
@@ -140,9 +140,9 @@ def _read_entries(reader: FolderReader, folders: list[SnapshotFolder]) -> list[F
 def _manifest_digests(
     chosen: list[SnapshotFolder], committed: list[SnapshotFolder], entries: list[FolderEntry]
 ) -> dict[str, str | None]:
-    """Return the digest of each listed manifest by snapshot ID.
+    """Map each snapshot ID to its manifest digest.
 
-    The digest is empty if the manifest is invalid or was deleted, and None if its content is unknown.
+    The digest is an empty string for an invalid or deleted manifest, and None if the content is unknown.
     """
     digests: dict[str, str | None] = dict.fromkeys(folder.name for folder in committed)
     for folder, entry in zip(chosen, entries, strict=True):
@@ -169,7 +169,7 @@ def _check_signatures(
 ) -> Iterator[Snapshot]:
     """Yield the snapshots with their signature status, newest first.
 
-    The earlier snapshots that each signed manifest references are added to `references`.
+    Snapshots referenced by signed manifests are added to `references`.
     """
     for entry in reversed(entries):
         manifest = entry.manifest
@@ -263,7 +263,7 @@ def _manifest_may_exist(archive: Archive, snapshot_id: str) -> bool:
 def _was_removed(records: RecordReader, snapshot_id: str) -> bool | None:
     """Return whether the snapshot has a signed removal record, or None if the store is unreachable.
 
-    An unreadable record counts as absent, because anyone with write access could have stored it.
+    Unreadable records are ignored, because anyone with write access could have created them.
     """
     key = records.archive.layout.removal_record(SnapshotId.parse(snapshot_id))
     try:

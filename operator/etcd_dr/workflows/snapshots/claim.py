@@ -1,15 +1,13 @@
-"""Ensures that a store prefix belongs to the cluster whose snapshots are written to it.
+"""Ensures that only one cluster writes snapshots to a store prefix.
 
-- The first writer claims the prefix by creating the marker `cluster.json`, before it writes anything else. Other
-  clusters are rejected, because clusters that share a prefix would prune each other's snapshots.
-- The cluster ID does not reliably identify a cluster. A manual restore produces a new or non-unique ID, and on Talos
-  the ID changes with each CA rotation. The content of a new snapshot is therefore compared with the stored snapshots
-  before it is committed (see `domain/cluster_fingerprint.py`). If the marker does not list the ID, the comparison
-  happens before the upload.
-- If the same cluster has a new ID, that ID is added to the marker. The old IDs are kept, so that older snapshots still
-  belong to the cluster.
-- If the comparison is inconclusive, an ID that the marker lists is accepted. Any other ID requires the user's
-  confirmation.
+- A cluster claims the prefix by creating `cluster.json` before writing anything else. Other clusters are rejected,
+  because clusters that share a prefix would prune each other's snapshots.
+- Cluster IDs are unreliable. A manual restore produces a new or non-unique ID, and on Talos the ID changes with each CA
+  rotation. Before a new snapshot is committed, its contents are therefore compared with the stored snapshots (see
+  `domain/cluster_fingerprint.py`). If the ID is not in `cluster.json`, the comparison happens before the upload.
+- If the cluster's ID has changed, the new ID is added to `cluster.json`. Previous IDs are kept, so that older snapshots
+  are still recognized.
+- If the comparison is inconclusive, a known ID is accepted, and an unknown ID requires user confirmation.
 """
 
 from __future__ import annotations
@@ -37,11 +35,11 @@ from etcd_dr.workflows.snapshots.verify import VerifyDependencies, verify_snapsh
 def claim_prefix(
     archive: Archive, *, etcd_cluster_id: int, claimed_by: str, accept_new_cluster_id: bool = False
 ) -> tuple[ClusterMarker, str]:
-    """Claim the store prefix for a cluster, and return the cluster marker and how the marker was changed.
+    """Claim the store prefix for a cluster, and return the cluster marker and the action taken.
 
-    The second value is `created`, `extended`, `signed`, or an empty string if nothing changed. If the existing marker
-    is unsigned, it is signed without changing its content. Raises ForeignCluster if the prefix belongs to other cluster
-    IDs and `accept_new_cluster_id` is not set.
+    The action is `created`, `extended`, `signed`, or an empty string if nothing changed. An existing unsigned marker is
+    signed as is. Raises ForeignCluster if the prefix belongs to a different cluster and `accept_new_cluster_id` is not
+    set.
     """
     cluster_id = format_etcd_id(etcd_cluster_id)
     key = archive.layout.marker
@@ -83,10 +81,10 @@ def claim_prefix(
 
 
 def allowed_cluster_ids(archive: Archive, live: LiveCluster, *, requested_id: int | None) -> frozenset[int]:
-    """Return the IDs of the clusters from which a snapshot may be taken, or an empty set to allow any ID.
+    """Return the cluster IDs allowed as snapshot sources. An empty set allows any ID.
 
-    If the endpoints point to several clusters, `requested_id` selects the cluster. If `requested_id` is None, the
-    cluster marker in the store is used. Raises ForeignCluster if no cluster can be selected.
+    If the endpoints span several clusters, select one by `requested_id`, falling back to the store's ownership marker.
+    Raises ForeignCluster if neither identifies a cluster.
     """
     if len(live.cluster_ids) < 2:
         return frozenset()
@@ -115,10 +113,10 @@ def allowed_cluster_ids(archive: Archive, live: LiveCluster, *, requested_id: in
 def claim_by_id(
     cluster_id: int, *, claimed_by: str, accept_new_cluster_id: bool, dependencies: VerifyDependencies
 ) -> PrefixClaim:
-    """Try to claim the store prefix based on the cluster ID, and return a provisional claim.
+    """Try to provisionally claim the store prefix by cluster ID.
 
-    If the prefix belongs to other IDs and `accept_new_cluster_id` is not set, `PrefixClaim.confirm` later decides
-    ownership from the content of the database.
+    If the prefix belongs to a different cluster ID and `accept_new_cluster_id` is not set, `PrefixClaim.confirm` later
+    determines ownership from the database contents.
     """
     claim = PrefixClaim(dependencies, cluster_id, claimed_by, accept_new_cluster_id)
     try:
@@ -152,9 +150,9 @@ def _claim_and_log(
 
 @dataclass(frozen=True, slots=True)
 class PrefixClaim:
-    """A cluster's provisional ownership of a store prefix, based only on the cluster ID.
+    """A provisional claim on a store prefix, based only on the cluster ID.
 
-    `rejection` is set if the cluster marker in the store does not list that ID.
+    `rejection` is set if the prefix is registered to a different cluster ID.
     """
 
     dependencies: VerifyDependencies
@@ -211,10 +209,10 @@ class PrefixClaim:
         return (f"{message}. It is treated as the same cluster",)
 
     def _compare(self, content: ClusterFingerprint, records_at: RecordLookup) -> tuple[ClusterMatch, str]:
-        """Compare a database's fingerprint with the stored snapshots, and return the result and a snapshot ID.
+        """Compare a database's fingerprint with the stored snapshots, and return (result, snapshot ID).
 
-        The ID identifies the snapshot on which the result is based. If the comparison is inconclusive, the ID is either
-        empty or identifies an encrypted snapshot that would have to be decrypted to get a result.
+        The ID identifies the matching or conflicting snapshot. If the result is `UNKNOWN`, it identifies a snapshot
+        that could not be compared because it is encrypted, or is empty if there is none.
         """
         mismatch_id = encrypted_id = ""
         for snapshot in self._stored_snapshots():
@@ -267,9 +265,9 @@ class PrefixClaim:
 def _foreign_cluster_error(
     message: str, archive: Archive, context: Mapping[str, str], signature_warning: str = ""
 ) -> ForeignCluster:
-    """Build the error that reports that the store prefix belongs to a different cluster.
+    """Build the error for a store prefix that belongs to a different cluster.
 
-    The error suggests a next step for each possible cause, because only the user knows the actual cause.
+    The hint covers every possible cause, because only the user can tell which one applies.
     """
     return ForeignCluster(
         message,

@@ -1,16 +1,15 @@
 """Commits a snapshot by writing its metadata. The manifest is written last, and makes the snapshot visible.
 
-- The encryption recipients, the programs that they require and access to the store are checked before the database is
-  read, because reading takes minutes and puts load on the member.
+- Store access, encryption recipients and required encryption tools are checked before the database is read, because
+  reading takes minutes and puts load on the member.
 - Verification results are written before the manifest, so a snapshot never appears without them.
-- The manifest is written only if it does not exist yet. Its `commit` field records whether the store could enforce this
-  condition.
-- If the response to a write is lost, the write is considered successful if the stored object has the expected content.
-- If writing the manifest fails, the snapshot's data is normally kept, because the write may have succeeded despite the
-  error. A manifest without data is worse than orphaned data, which is cleaned up later.
-- If the write fails because the store is full, the data is removed, because it would keep the store full for a day.
-  However, if the `confirm` callback has already approved the snapshot, the data is kept, and the manifest is written
-  when space is available.
+- The manifest is written with put-if-absent. Its `commit` field records whether the store enforced that condition.
+- A write whose response is lost is considered successful if the stored object has the expected content.
+- If writing the manifest fails, the data is normally kept, because the write may have succeeded despite the error. A
+  manifest without data is worse than orphaned data, which is cleaned up later.
+- If the write fails because the store is full, the data is deleted immediately, since cleanup would not free the space
+  for a day. However, if the caller has already approved the snapshot through `confirm`, the data is kept, and the
+  manifest is written when space is available.
 """
 
 from __future__ import annotations
@@ -56,9 +55,9 @@ class StoreCheckDependencies(Protocol):
 def check_can_store(dependencies: StoreCheckDependencies) -> None:
     """Check that a snapshot could be encoded and stored, without taking one.
 
-    Credentials that cannot write the store's probe object may still be allowed to write snapshots. If the probe fails,
-    this function therefore writes and deletes an empty snapshot object. Do not call it for scheduled snapshots, because
-    each call leaves an empty object behind if the credentials do not allow deletion.
+    If the store's write probe fails, this function writes and deletes an empty snapshot object, because the credentials
+    may be restricted to snapshot paths. Do not call it for scheduled snapshots: without delete permission, each call
+    leaves an empty object behind.
 
     Raises FileUnreadable, RecipientInvalid, ToolMissing, ToolFailed or StoreError.
     """
@@ -76,11 +75,11 @@ def commit_snapshot(
     *,
     confirm: Callable[[Manifest], object] | None = None,
 ) -> Snapshot:
-    """Write the verification results and the manifest of an uploaded snapshot, and return the snapshot.
+    """Write an uploaded snapshot's verification results and manifest, and return the snapshot.
 
-    The `confirm` callback is called when only the manifest remains to be written. The snapshot's folder is removed if a
-    verification result cannot be written, or if `confirm` raises Busy, Cancelled or StoreFull. Raises ObjectExists if a
-    different manifest already exists.
+    `confirm` is called just before the manifest is written. The snapshot's folder is removed if a verification result
+    cannot be written, or if `confirm` raises Busy, Cancelled or StoreFull. Raises ObjectExists if a different manifest
+    already exists.
     """
     written = {}
     try:
@@ -110,7 +109,7 @@ def commit_snapshot(
 
 
 def put_manifest(archive: Archive, manifest: Manifest) -> None:
-    """Write a manifest and register it so that later snapshots refer to it.
+    """Write a manifest and record its snapshot as the newest.
 
     This function is idempotent. Raises ObjectExists if a different manifest already exists.
     """

@@ -151,11 +151,10 @@ def verify_consistent(
     context: Context,
     early: Callable[[], LiveHash] | None = None,
 ) -> Verification:
-    """Compare the hash of an intact snapshot file with the hashes of the cluster's live members.
+    """Compare an intact snapshot's hash with the hashes of the live members.
 
-    Errors from the members are reported in the result. `source_id` identifies the member that sent the snapshot, and is
-    0 if that member is unknown. `early` is a function that returns the hash that was requested while the snapshot was
-    streaming.
+    Member errors are reported in the result. `source_id` is the ID of the member that sent the snapshot, or 0 if
+    unknown. The `early` callback returns a hash prefetched during the download.
     """
     at = context.clock.now()
     witnesses = choose_witnesses(
@@ -241,7 +240,7 @@ class _LiveHashComparison:
                 return
 
     def compare(self, live: LiveHash) -> bool:
-        """Record a member's hash response, and return whether the hash could be compared with the snapshot file."""
+        """Compare a member's hash with the snapshot's and record the result. Return False if not comparable."""
         response = live.hash_kv
         if response is None:
             self.problems.append(live.problem)

@@ -2,9 +2,9 @@
 
 This is the fallback for a cluster that can no longer serve a snapshot.
 
-- Nodes are read one at a time, so at most two copies use disk space. If a second copy does not fit, the first is kept.
-- A running member can write to its file during the transfer, so a damaged copy is retried.
-- Every page of a copy is checked, because a node does not report read errors.
+- Nodes are read in turn, so at most two copies are on disk. If a second does not fit, the first is kept.
+- A corrupt copy is downloaded again, because a running member may have modified the file mid-transfer.
+- Every database page is checked, because nodes do not report read errors.
 """
 
 from __future__ import annotations

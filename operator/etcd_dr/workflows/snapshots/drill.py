@@ -301,9 +301,9 @@ class _Drill:
         self.checks += checks
 
     def _drill_restore_point(self, request: DrillRestorePoint, plain: Path) -> PointInTimeDrillResult:
-        """Test a point-in-time restore by applying the change log to `plain` in place.
+        """Test a point-in-time restore by replaying the change log into the database file.
 
-        Problems in the change log are reported in the result. Other errors propagate.
+        Change log problems are reported in the result. Other errors propagate.
         """
         restore_point = request.restore_point
         revision = restore_point.revision or 0

@@ -1,11 +1,11 @@
-"""Determines the environment that a snapshot needs after a restore, such as the etcd credentials.
+"""Determines the environment required by a restored snapshot, such as the etcd credentials.
 
-The database is inspected whenever a snapshot is taken, verified or tested in a drill. The inspection does not affect
-the snapshot's validity, so failures are only logged.
+The database is inspected whenever a snapshot is taken, verified or tested in a drill. Inspection failures are logged
+and do not invalidate the snapshot.
 
-The configured credentials are tested against the etcd users in the snapshot. If the password has changed, a recovery
-updates it in the downloaded copy before the restore. This update does not change the expected hash, because HashKV
-covers only the key-value data.
+The configured credentials are checked against the etcd users in the snapshot. If the password has changed, the recovery
+writes the new password to the downloaded snapshot before restoring it. This does not affect HashKV, which covers only
+key-value data.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _EVENTS = b"/events/"
 def find_expectations(
     plain: Path, *, cluster: str, login: EtcdLogin | None, context: Context, known: Expectations | None = None
 ) -> Expectations:
-    """Inspect an intact database to determine the environment that it needs after a restore.
+    """Inspect an intact database to determine what a cluster restored from it requires.
 
     The result is merged with `known`, if given. If `login` is None, no credentials are tested. All errors except
     Cancelled are logged instead of raised.
@@ -102,9 +102,9 @@ def read_users(plain: Path) -> tuple[StoredUser, ...] | None:
 
 
 def _try_login(plain: Path, login: EtcdLogin | None) -> KnownUsers | None:
-    """Test the configured login against the etcd users in the database, and return a summary of the users.
+    """Check the configured credentials against the etcd users in the database, and return a user summary.
 
-    Returns None if authentication is disabled. The login is not tested if its password cannot be read.
+    Returns None if authentication is disabled. The check is skipped if the password cannot be read.
     """
     users = read_users(plain)
     if users is None:

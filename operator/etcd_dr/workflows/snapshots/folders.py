@@ -1,11 +1,11 @@
-"""Lists snapshot folders and reads the records in them.
+"""Lists snapshot folders and reads their records.
 
-- For each verification level, the newest result is read. Older results are read only if the newest result is
-  inconclusive, or if it reports success but is not trusted.
-- The store's contents are treated as untrusted input. If one folder is invalid, the other folders are still read.
+- Only the newest result for each verification level is read. If it is inconclusive, or passed but is untrusted, older
+  results are read too.
+- The store's contents are treated as untrusted input. An invalid folder does not affect the others.
 - A pin protects its snapshot from pruning even if the pin record is invalid.
 - The snapshot data is not downloaded. Only its existence and size are checked.
-- If an object is deleted after it was listed but before it is read, it is skipped.
+- Objects deleted between listing and reading are skipped.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _pack_size_and_time = struct.Struct(">xqd").pack
 
 @dataclass(slots=True)
 class SnapshotFolder:
-    """The listed objects of one snapshot folder. `prefix_length` is the length of their common key prefix."""
+    """The objects in a snapshot folder. `prefix_length` is the length of their common key prefix."""
 
     name: str
     snapshot_id: SnapshotId
@@ -136,10 +136,10 @@ class FolderEntry(NamedTuple):
     """The result of reading one snapshot folder. It is empty if the folder was deleted during the read.
 
     `is_manifest_unknown` is true if a manifest exists but could not be fetched or has a newer format.
-    `has_missing_verification` is true if the store listed a verification result but did not return it.
-    `unsigned_verification_ids` contains the `id()` of each untrusted verification result.
+    `has_missing_verification` is true if a listed verification result could not be fetched. `unsigned_verification_ids`
+    contains the `id()` of each untrusted verification result.
 
-    An entry from the index is already validated. It has no `manifest`, and provides the manifest's `digest` instead.
+    Entries loaded from the catalog index are already validated, and have a `digest` instead of a `manifest`.
     """
 
     snapshot: Snapshot | None = None
@@ -271,10 +271,10 @@ class FolderReader:
     def _read_verification(
         self, stored: StoreEntry, level: VerificationLevel, manifest: Manifest, attestation: TrustedAttestation | None
     ) -> tuple[Verification, bool]:
-        """Read a verification result, and return it together with a flag that indicates whether it is trusted.
+        """Read a verification result, and return (result, is_trusted).
 
-        To be trusted, a result must have an acceptable signature. A result that reports success must also match the
-        digests in the manifest.
+        A result is trusted if it passes the signature check. A successful result must also match the digests in the
+        manifest.
         """
         loaded = self.records.read(stored, Verification)
         verification = loaded.record

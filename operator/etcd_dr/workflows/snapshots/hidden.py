@@ -1,7 +1,7 @@
 """Finds snapshots that are hidden by delete markers in a versioned bucket.
 
-The search first lists the folder names and the removal records. Each of these listings takes one request per 1,000
-snapshots. It then examines the folders that are incomplete but were not deleted by etcd-dr.
+Snapshot folders and removal records are listed first (one request per 1,000 entries). Any incomplete folders that
+etcd-dr did not delete are then examined.
 """
 
 from __future__ import annotations
@@ -60,8 +60,8 @@ def check_version_listing(archive: Archive) -> HiddenCheckFailure | None:
 def has_hidden_manifest(archive: Archive, snapshot_id: SnapshotId) -> bool:
     """Return whether a snapshot's manifest is hidden by a delete marker.
 
-    The folder of such a snapshot looks like an interrupted upload. Returns False if the credentials do not allow
-    listing object versions. Raises StoreError for other failures.
+    Such a snapshot can be mistaken for an interrupted upload. Returns False if permission to list object versions is
+    denied. Raises StoreError for other failures.
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
@@ -123,9 +123,9 @@ def _hidden_snapshot(
 def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalog: Catalog, names: set[str]) -> set[str]:
     """Return the snapshot IDs in `names` that have a removal record.
 
-    A record counts even if a recursive delete has hidden it behind a delete marker. If trusted signers are configured,
-    signatures are checked so that a forged record cannot conceal the loss of a snapshot. To save requests, this check
-    is limited to snapshots that are reported as vanished or are newer than every listed snapshot.
+    Records hidden by delete markers are included. If trusted signers are configured, signatures are verified so that a
+    forged record cannot conceal the loss of a snapshot. To reduce requests, this is done only for snapshots that are in
+    `catalog.vanished` or are newer than `catalog.newest`.
     """
     layout = archive.layout
     keys = {name: layout.removal_record(SnapshotId.parse(name)) for name in names}

@@ -1,17 +1,16 @@
 """Loads, extends and stores the catalog index, whose format is defined in `domain/snapshots/index.py`.
 
-- The newest snapshots, which a recovery would use, are always read from their records instead of from the index. A
-  store with few snapshots has no index.
-- The index is optional, and is ignored if it is damaged, incompatible or untrusted. If it cannot be written, the error
-  is only logged.
-- The index can mask bit rot, because bit rot does not change a record's size or modification time. `snapshot verify`,
-  `snapshot prune` and the operator's re-verification therefore call `rebuild_index`. The operator uses the existing
-  index when it prunes snapshots.
-- A snapshot is not indexed while any of its records is unreadable. A replicated bucket can list a record before the
-  record is readable. An index entry created at that time would omit the record until the folder's listing changes.
-- An index block is signed only if it was built by a process with the same signing key. When a block is built, the
-  signature of each individual record is checked. A reference from a signed manifest is not sufficient, because a later
-  reader may not trust the signer of that manifest.
+- Reads of the newest snapshots always bypass the index, because recoveries depend on them. Small stores have no index.
+- The index is optional, and is ignored if it is damaged, incompatible or untrusted. Write errors are logged and
+  ignored.
+- The index can mask bit rot, which does not change a record's size or modification time. `snapshot verify`, `snapshot
+  prune` and the operator's re-verification therefore call `rebuild_index`. The operator does not rebuild the index
+  before pruning.
+- A snapshot is indexed only after all of its records are readable. A replicated bucket can list a record before it is
+  readable, and an incomplete index entry would persist until the folder changes.
+- A process signs only index blocks built with its own signing key. Building a block verifies each record's own
+  signature. A reference from a signed manifest is not enough, because other readers might not trust the manifest's
+  signer.
 - If two processes write the index, the last write wins. Both versions are valid.
 """
 
@@ -52,9 +51,9 @@ _MAX_INDEX_BYTES = 256 << 20
 def find_index_entries(
     archive: Archive, folders: Sequence[SnapshotFolder], *, now: datetime
 ) -> list[FolderEntry | None]:
-    """Return the index entry for each folder, or None if the folder's records must be read.
+    """Return each folder's index entry, with None for folders that have no usable entry.
 
-    The folders must be committed and sorted from oldest to newest.
+    The folders must be committed and sorted oldest first.
     """
     older = folders[:-UNINDEXED_NEWEST_COUNT]
     if len(older) < MIN_INDEX_ENTRIES:
@@ -82,10 +81,10 @@ def find_index_entries(
 
 
 def extend_index(archive: Archive, folders: Sequence[SnapshotFolder], *, now: datetime) -> None:
-    """Add unindexed folders to the in-memory index if there are at least `MIN_INDEX_ENTRIES` of them.
+    """Add snapshot folders to the in-memory index once at least `MIN_INDEX_ENTRIES` are unindexed.
 
-    `folders` must contain all committed folders. If the store becomes unreachable, the index is left unchanged. Raises
-    Cancelled.
+    `folders` must contain all committed folders. If the store becomes unreachable, the index is left unchanged. May
+    raise Cancelled.
     """
     older = folders[:-UNINDEXED_NEWEST_COUNT]
     state = archive.cache.index
@@ -177,8 +176,7 @@ def _list_committed(archive: Archive) -> list[SnapshotFolder]:
 def _current_index(archive: Archive, now: datetime) -> CatalogIndex:
     """Return the cached catalog index, loading it from the store if necessary.
 
-    If the cached index has a timestamp in the future, it is discarded, because its corrections for clock skew depend on
-    the current time.
+    A cached index with a future timestamp is discarded, because clock skew correction depends on the current time.
     """
     state = archive.cache.index
     with state.lock:
@@ -242,8 +240,8 @@ def _build_blocks(
 class _SignerReader(RecordReader):
     """A record reader that tracks who signed each record.
 
-    `signers` stores the signing key and the digest of each record, indexed by snapshot ID and object key. The signing
-    key is empty if the record is unsigned or the signer is unknown.
+    `signers[snapshot_id][object_key]` is a tuple of the record's signing key and digest. The signing key is empty if
+    the record is unsigned or the signer is unknown.
     """
 
     def __init__(self, archive: Archive) -> None:

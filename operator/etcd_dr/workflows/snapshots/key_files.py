@@ -61,7 +61,7 @@ class KeyFiles:
 
 @dataclass(frozen=True, slots=True)
 class _EncryptedSample:
-    """An encrypted etcd value. `encryption_key` contains the provider and the name of the key that decrypts it."""
+    """An encrypted etcd value. `encryption_key` holds the encryption provider and key name."""
 
     key: bytes
     value: bytes

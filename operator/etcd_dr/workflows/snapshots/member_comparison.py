@@ -112,9 +112,8 @@ class MemberComparison:
     def _check_key_count(self, *, has_marker: bool) -> DrillCheck:
         """Check that the restored member has the same number of keys as the snapshot file.
 
-        `has_marker` indicates that the file contains the empty marker record that a revision bump creates. The file's
-        key count includes this record, as it does in etcdutl. The record is subtracted from the expected count, because
-        etcd's Range API never returns it.
+        Set `has_marker` if a revision bump left an empty marker record in the file. The file's key count includes the
+        marker (matching etcdutl), but etcd's Range API never returns it, so one fewer key is expected.
         """
         actual = self.running.admin.count_keys(revision=self.status.current_revision, deadline=self.deadline)
         expected = self.status.live_key_count
@@ -147,7 +146,7 @@ def _sample_keys(path: Path, *, count: int, rng: random.Random, stop: Callable[[
 def _compare_keys(
     path: Path, keys: Sequence[bytes], member_values: Mapping[bytes, bytes], *, stop: Callable[[], object]
 ) -> tuple[list[bytes], bool]:
-    """Return the keys that differ between the member and the file, and whether the file has a revision bump marker.
+    """Compare a member's keys with the file. Return (differing keys, whether a revision bump marker was found).
 
     A key that is absent from `member_values` matches only if its latest record in the file is a tombstone.
     """

@@ -59,8 +59,8 @@ _REMOVAL_RECORD_RETENTION = timedelta(days=400)
 def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin) -> None:
     """Protect a committed snapshot from pruning, replacing any existing pin.
 
-    To detect concurrent pruning, this function checks for the manifest after writing the pin, while pruning checks for
-    the pin before deleting the manifest. Raises SnapshotNotFound and leaves no pin if the manifest is missing.
+    To detect a concurrent prune, the manifest is checked after the pin is written. If the manifest is missing, the pin
+    is removed and SnapshotNotFound is raised. Conversely, pruning checks for a pin before deleting a manifest.
     """
     key = archive.layout.pin(snapshot_id)
     _require_manifest(archive, snapshot_id)
@@ -110,7 +110,7 @@ class DeletionLock:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotDeletion:
-    """The result of deleting a snapshot. If `lock` is set, nothing was deleted."""
+    """The result of deleting a snapshot. `lock` is set if deletion was blocked."""
 
     snapshot_id: SnapshotId
     freed_bytes: int
@@ -287,9 +287,9 @@ def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> Deletio
 
 
 def _read_manifest(archive: Archive, key: str) -> bytes | None:
-    """Return the manifest's bytes, so that the manifest can be written back if the snapshot's deletion fails.
+    """Read the raw manifest so that it can be restored if deleting the snapshot fails.
 
-    Returns None if the manifest is missing or too large to be valid.
+    Returns None if the manifest is missing or exceeds the size limit.
     """
     size_bytes = archive.size_of(key)
     if size_bytes is None or size_bytes > MAX_MANIFEST_BYTES:
@@ -372,10 +372,10 @@ def build_minimal_removal_record(archive: Archive, snapshot_id: SnapshotId, *, b
 
 
 def write_removal_record(archive: Archive, removal: RemovedSnapshot, *, is_last_try: bool = False) -> bool:
-    """Write a removal record. Return False if the store is full and the caller should free space and retry.
+    """Record a snapshot deletion. Return False if the caller should free space in the store and retry.
 
-    If `is_last_try` is set and the store is full, the error is logged instead. Raises StoreUnreachable if the store
-    cannot be reached. All other failures are only logged.
+    Set `is_last_try` to log an out-of-space error instead of requesting a retry. Raises StoreUnreachable if the store
+    cannot be reached. Other errors are logged and ignored.
     """
     signatures = archive.store.signatures
     failure = None
@@ -400,7 +400,7 @@ def write_removal_record(archive: Archive, removal: RemovedSnapshot, *, is_last_
 
 
 def _delete_removal_record(archive: Archive, snapshot_id: SnapshotId) -> None:
-    """Delete the removal record of a snapshot that could not be deleted.
+    """Discard a snapshot's removal record after a failed deletion.
 
     Store errors are ignored, because a leftover record is harmless while the snapshot still exists.
     """
@@ -409,7 +409,7 @@ def _delete_removal_record(archive: Archive, snapshot_id: SnapshotId) -> None:
 
 
 def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) -> None:
-    """Write a removal record for a vanished snapshot, so that the snapshot is no longer reported as missing.
+    """Record a missing snapshot as deleted, so that it is no longer reported as missing.
 
     A signing key is required, because an unsigned record would be ignored.
     """

@@ -50,7 +50,7 @@ class UnprunedSnapshot:
 class RetentionOutcome:
     """The result of pruning, or the planned deletions in a dry run.
 
-    `failure` is the first store error other than an object lock.
+    `failure` is the first store error not caused by Object Lock.
     """
 
     plan: RetentionPlan
@@ -77,11 +77,11 @@ def apply_retention(
 ) -> RetentionOutcome:
     """Delete the snapshots that the policy does not retain, and return the outcome.
 
-    Set `is_full` if the store has no space for a new snapshot. In that case, if normal pruning would free less than the
-    size of the newest snapshot, this function also deletes snapshots that would expire after the next snapshot is
-    taken. It deletes only as many as are needed to free enough space, because the next snapshot may still fail.
+    Set `is_full` if the store has no space for a new snapshot. If normal pruning then frees less than the size of the
+    newest snapshot, snapshots due to expire after the next backup are deleted early. As few as possible are deleted,
+    because that backup may still fail.
 
-    `changes` contains the retention settings of the change log. While recording is enabled, the snapshots that the log
+    `changes` contains the change log's retention settings. While recording is enabled, the snapshots that the log
     depends on are retained. If `changes` is None, the log is ignored.
 
     Raises SnapshotDamaged if the newest verified snapshot does not match its manifest, and StoreError if the store is
@@ -118,9 +118,9 @@ def apply_retention(
 def _check_for_losses(archive: Archive, catalog: Catalog, plan: RetentionPlan) -> None:
     """Raise SnapshotDamaged if the newest verified snapshot has been lost or damaged.
 
-    The error stops pruning, so that older snapshots are kept until an administrator has investigated. If any trusted
-    snapshots exist, this check ignores untrusted snapshots, because anyone with write access could store a manifest
-    without data.
+    The error stops pruning, so older snapshots are kept until an administrator investigates. Untrusted snapshots are
+    ignored if a trusted snapshot exists, because anyone with write access could trigger the error by uploading only a
+    manifest.
     """
     if not catalog.snapshots:
         catalog = catalog.with_trusted([str(snapshot.id) for snapshot in catalog.unsigned])
@@ -210,10 +210,10 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
 
 
 def _failure_to_report(pruned: PrunedChanges, policy: RetentionPolicy) -> StoreError | None:
-    """Return the error that occurred while pruning the change log, or None if there is nothing to report.
+    """Return the change log pruning error to report, if any.
 
-    If the retention policy is empty, the error is ignored, because another process with different credentials is
-    assumed to be responsible for pruning.
+    The error is ignored if the retention policy is empty, because pruning is then assumed to run elsewhere with
+    different credentials.
     """
     return None if policy.is_empty else pruned.failure
 

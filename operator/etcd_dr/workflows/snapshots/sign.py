@@ -1,13 +1,13 @@
 """Verifies and signs snapshots that have no trusted signature.
 
-`vouched.json` holds the signed digests of the manifest and the verification results. The digests are computed before
-the data is checked, so the signature does not cover records that are written later. The snapshot's other objects are
-covered indirectly, because the manifest contains their digests.
+`vouched.json` holds signed digests of the manifest and the verification results. The digests are computed before the
+data is checked, so records written later are not signed. The snapshot's other objects are covered by their digests in
+the manifest.
 
-New verification results are stored only if the snapshot was unverified, because each extra record slows down listings.
+New verification results are stored only for previously unverified snapshots, because extra records slow down listings.
 
-If no trusted signers are configured yet, the removal records of previously deleted snapshots are also signed. Without
-signed records, those snapshots would be reported as missing as soon as trusted signers are configured.
+If no trusted signers are configured yet, existing removal records are signed too. Otherwise, deleted snapshots would be
+reported as missing once signers are configured.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from etcd_dr.workflows.snapshots.verify import VerifyDependencies, VerifyOutcome
 
 @dataclass(frozen=True, slots=True)
 class SigningCandidate:
-    """A snapshot that has been checked to determine whether it can be signed.
+    """The result of checking whether a snapshot can be signed.
 
-    `records` contains the digests to sign. `problem` explains why the snapshot cannot be signed, or is empty if there
-    is no problem.
+    `records` contains the digests to sign. If the snapshot cannot be signed, `problem` explains why. Otherwise, it is
+    empty.
     """
 
     snapshot: Snapshot
@@ -54,8 +54,8 @@ def check_signer(signatures: Signatures) -> SignatureCheck:
 def find_unsigned(archive: Archive, catalog: Catalog) -> tuple[Snapshot, ...]:
     """Return the snapshots that have no trusted signature, oldest first.
 
-    If no trusted signers are configured, any signature is sufficient. Snapshots that were modified after signing are
-    excluded, because the user must select them explicitly.
+    If no trusted signers are configured, any signature is accepted. Snapshots modified after signing are excluded,
+    because they may only be re-signed on explicit request.
     """
     if archive.store.signatures.are_required:
         return tuple(
@@ -73,9 +73,8 @@ def _has_signature(archive: Archive, snapshot: Snapshot) -> bool:
 def find_removed(archive: Archive, catalog: Catalog, *, by: str) -> tuple[RemovedSnapshot, ...]:
     """Return the removal records that need to be signed, oldest first.
 
-    A signed record is needed for each snapshot that no longer exists but is still referenced by a manifest or by
-    `newest.json`. If trusted signers are already configured, the result is empty, because the user must investigate
-    each missing snapshot.
+    Each deleted snapshot that is still referenced by a manifest or by `newest.json` needs a signed removal record. If
+    signatures are already enforced, the result is empty, because the user must investigate missing snapshots instead.
     """
     if archive.store.signatures.are_required:
         return ()
@@ -112,7 +111,7 @@ def _unsigned_removal(archive: Archive, name: str, *, by: str) -> RemovedSnapsho
 
 
 def check_for_signing(snapshot: Snapshot, *, dependencies: VerifyDependencies) -> SigningCandidate:
-    """Verify a snapshot before signing it. If no key can decrypt it, check only its stored bytes.
+    """Verify a snapshot before signing it. Without a decryption key, check only the ciphertext.
 
     Raises LocalStorageFull, ConfigError or Cancelled.
     """

@@ -57,7 +57,7 @@ _MAX_WAIT_SECONDS = 60.0
 
 @dataclass(frozen=True, slots=True)
 class ClaimedSlot:
-    """A slot that this replica has claimed. `started_at` is a reading of the arbiter's monotonic clock."""
+    """A schedule slot claimed by this replica. `started_at` is a monotonic timestamp."""
 
     slot: datetime
     key: str
@@ -67,7 +67,7 @@ class ClaimedSlot:
 
 @dataclass(frozen=True, slots=True)
 class BusySlot:
-    """A slot that another replica is working on. The caller should check again after `seconds`."""
+    """A schedule slot claimed by another replica. `seconds` is the retry delay."""
 
     seconds: float
     reason: str
@@ -85,10 +85,10 @@ class CompletedSlot:
 
 @dataclass(frozen=True, slots=True)
 class _StoredDecision:
-    """A slot decision that was read from the store.
+    """A schedule slot's decision record.
 
-    `has_unknown_signer` is true if this replica has a signing key, no trusted signers are configured, and the decision
-    was not signed with that key.
+    `has_unknown_signer` is true if the record was not signed by this replica. It applies only when a signing key is
+    configured without any trusted signers.
     """
 
     decision: SlotDecision
@@ -97,9 +97,9 @@ class _StoredDecision:
 
 @dataclass(slots=True, eq=False)
 class SlotArbiter:
-    """Claims and commits the schedule slots of one cluster.
+    """Decides which replica takes each scheduled snapshot.
 
-    This class is not thread-safe. `now` is a monotonic clock in seconds.
+    Not thread-safe. `now` returns the monotonic time in seconds.
     """
 
     archive: Archive
@@ -131,10 +131,9 @@ class SlotArbiter:
         return self._claim(slot, term, number + 1, lifetime)
 
     def decide(self, claimed: ClaimedSlot, manifest: Manifest) -> None:
-        """Record this snapshot as the result of the slot.
+        """Assign this snapshot to its scheduled slot.
 
-        Raises Busy if the slot already has another snapshot, or if this snapshot took more than half of
-        `CLAIM_RETENTION`.
+        Raises Busy if the slot already has a snapshot, or if this one took longer than `CLAIM_RETENTION / 2`.
         """
         if self.now() - claimed.started_at > CLAIM_RETENTION.total_seconds() / 2:
             raise Busy(
@@ -181,7 +180,7 @@ class SlotArbiter:
             self.archive.store.delete(claimed.key)
 
     def _read_decision(self, slot: datetime) -> _StoredDecision | None:
-        """Return the slot's decision, or None if it is missing or untrusted."""
+        """Return the `SlotDecision` record, or None if missing or untrusted."""
         key = self.archive.layout.decision(slot)
         signatures = self.archive.store.signatures
         try:
@@ -201,9 +200,9 @@ class SlotArbiter:
         return _StoredDecision(loaded.record, has_unknown_signer)
 
     def _is_abandoned(self, existing: _StoredDecision) -> bool:
-        """Return whether a decision from an unknown signer has remained uncommitted for a minute.
+        """Return whether a slot's decision record has an unknown signer and is still uncommitted after a minute.
 
-        Such a decision must be replaced, because committing it would sign an untrusted manifest with the local key.
+        It must be replaced, since committing it would sign an untrusted manifest with the local key.
         """
         manifest = existing.decision.manifest
         return (
@@ -257,11 +256,11 @@ class SlotArbiter:
         return ClaimedSlot(slot, key, term, self.now())
 
     def _finish(self, existing: _StoredDecision, term: Term) -> BusySlot | CompletedSlot | None:
-        """Commit the snapshot that was chosen for a slot if it is still uncommitted, and return the slot's state.
+        """Commit the slot's chosen snapshot if necessary, and return the slot's state.
 
-        Returns None if the stored decision has an unknown signer, which means that the slot can be claimed again. If
-        another replica wrote the decision, the slot is reported as busy for the first minute. That replica may be about
-        to write the manifest, or a deletion of the snapshot may be in progress.
+        If another replica chose the snapshot, the slot stays busy for one minute, in case a commit or deletion is in
+        progress. Returns None if the decision record has an unknown signer, in which case the slot can be claimed
+        again.
         """
         decision = existing.decision
         manifest = existing.decision.manifest
@@ -296,7 +295,7 @@ class SlotArbiter:
 
 
 def find_active_claim(archive: Archive) -> SlotClaim | None:
-    """Return an unexpired claim on a slot for which no snapshot has been chosen yet, or None if there is none."""
+    """Return an unexpired claim on a schedule slot that has no snapshot yet, if any."""
     now = archive.context.clock.now()
     store = archive.store
     claims = []
@@ -329,8 +328,8 @@ def sweep_claims(archive: Archive) -> None:
 
 
 def _retry_later(seconds: float, reason: str, *, lifetime_seconds: float = _MAX_WAIT_SECONDS) -> BusySlot:
-    """Return a `BusySlot` that tells the caller when to check the slot again.
+    """Return a `BusySlot` that specifies when to retry.
 
-    The delay is capped, so that the caller notices if the other replica finishes early.
+    The delay is capped in case the replica holding the slot finishes early.
     """
     return BusySlot(max(_MIN_WAIT_SECONDS, min(seconds, lifetime_seconds / 4, _MAX_WAIT_SECONDS)), reason)

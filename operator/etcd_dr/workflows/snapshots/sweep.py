@@ -35,8 +35,8 @@ class Leftover:
 class SweepOutcome:
     """The result of cleaning up interrupted uploads. In a dry run, `removed` lists the planned deletions.
 
-    `retained` lists the leftovers that are too recent or could not be deleted. `failure` is the first store error other
-    than an object lock.
+    `retained` lists uploads that are too recent or could not be deleted. `failure` is the first store error, ignoring
+    object lock errors.
     """
 
     removed: tuple[Leftover, ...]
@@ -46,7 +46,7 @@ class SweepOutcome:
 
 
 def sweep_uploads(archive: Archive, *, grace: timedelta, dry_run: bool = False) -> SweepOutcome:
-    """Delete interrupted uploads that are older than `grace`, and expired removal records.
+    """Delete expired removal records and any interrupted uploads older than `grace`.
 
     Raises StoreError if the store is unreachable or cannot be listed.
     """

@@ -104,8 +104,8 @@ class TakeSnapshotRequest:
     """The parameters for taking a snapshot.
 
     `reason` is recorded in the manifest. `endpoint` selects the source member, which is chosen automatically by
-    default. If the endpoints point to several clusters, `cluster_id` selects the cluster to back up. By default, the
-    cluster marker in the store determines the cluster.
+    default. If the endpoints belong to different clusters, `cluster_id` selects which one to back up. It defaults to
+    the cluster recorded in the store.
     """
 
     reason: str
@@ -129,9 +129,9 @@ class FailedAttempt:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotOutcome:
-    """A committed snapshot and the details of the run that took it.
+    """A committed snapshot and details of how it was taken.
 
-    The phases overlap, so their durations can add up to more than `duration_seconds`.
+    Snapshot phases overlap, so their durations can add up to more than `duration_seconds`.
     """
 
     snapshot: Snapshot
@@ -201,9 +201,8 @@ class _SnapshotRun:
     def _receive(self) -> tuple[MemberChoice, MemberList | None, ReceivedSnapshot]:
         """Choose a member and receive a snapshot from it.
 
-        If the run has to wait for a defragmentation, the members are queried again afterward. They are also queried
-        again if the connection to the only available member breaks, because that member may have restarted, or its
-        address may now belong to another member.
+        Member status is refreshed after waiting for a defragmentation. It is also refreshed if the connection to the
+        only available member drops, because that member may have restarted or its address may have been reassigned.
         """
         connection_error: MemberUnreachable | None = None
         has_waited = False
@@ -356,9 +355,9 @@ class _SnapshotRun:
                 self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 
     def _warn_if_stale(self, received: ReceivedSnapshot, live: LiveCluster) -> None:
-        """Warn if the snapshot was taken through a proxy and came from a lagging member.
+        """Warn if a snapshot taken through a proxy came from a lagging member.
 
-        Directly connected members need no warning, because they are checked for lag before the snapshot is taken.
+        With a direct connection, the member is checked for lag before the snapshot is taken.
         """
         revision = received.status.current_revision
         if received.source.observed.is_proxy and revision < (live.quorum_revision or 0):

@@ -18,7 +18,7 @@ _ERROR_TYPES: dict[str, type[StoreError]] = {StoreDenied.code: StoreDenied, Stor
 
 
 def prepare_undelete(archive: Archive) -> UndeletePlan | None:
-    """Return a plan that lists the hidden objects to restore, or None if the store is not versioned.
+    """Return a plan for restoring deleted objects, or None if the store is not versioned.
 
     Raises StoreError if the object versions cannot be listed.
     """

@@ -71,7 +71,7 @@ class SkippedVerification:
 
 @dataclass(frozen=True, slots=True)
 class VerifyOutcome:
-    """The result of verifying a snapshot. `snapshot` includes the new verifications.
+    """The result of verifying a snapshot. `snapshot` is updated with the results.
 
     `companions` is None if the snapshot has no companion files. `key_files` comes from the manifest if the snapshot
     could not be opened.
@@ -98,7 +98,7 @@ class VerifyOutcome:
 
     @property
     def has_wrong_changes(self) -> bool:
-        """Whether replaying the change log gives data that differs from this snapshot.
+        """Whether replaying the change log failed to reproduce this snapshot.
 
         The snapshot itself may still be intact.
         """
@@ -195,10 +195,10 @@ class _VerificationRun:
                 self._verify_consistent(file, status)
 
     def _add_expectations(self, plain: Path) -> None:
-        """Determine the environment that the snapshot needs, and add it to the latest verification result.
+        """Add the snapshot's environment requirements to the latest verification result.
 
-        Nothing is added if the manifest already contains the same information. The information is repeated each time
-        the snapshot is verified, because the catalog reads only the newest result of each verification level.
+        They are omitted if they match the manifest. Otherwise, every verification records them, because the catalog
+        reads only the newest result for each verification level.
         """
         dependencies = self.dependencies
         known = self.snapshot.expects

@@ -405,9 +405,8 @@ class S3ObjectStore(S3BucketWriter):
     def _delete_version(self, key: str, version: str, *, has_retention: bool) -> None:
         """Delete one version of an object.
 
-        Set `has_retention` if the object has a retention period that has expired according to the local clock. If the
-        store denies the deletion of such an object, ObjectLocked is raised, because the period may not have expired
-        according to the store's clock.
+        Set `has_retention` if the object's retention period has expired by the local clock. A denied request then
+        raises ObjectLocked, because the store's clock may be behind.
         """
         try:
             self.call("delete_object", key=key, VersionId=version)

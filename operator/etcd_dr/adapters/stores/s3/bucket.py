@@ -2,16 +2,16 @@
 
 Every request goes through `S3Bucket.call`, which retries transient failures as follows:
 
-- Uploads and downloads have a maximum number of attempts, but no overall time limit. By default, there are five
-  attempts with a total of 40 seconds between them, so an upload survives a restart of the store.
+- Uploads and downloads have an attempt limit, but no overall time limit. The default is five attempts with 40 seconds
+  of total backoff, so an upload survives a restart of the store.
 - All other requests must finish within `call_timeout`, including retries, because a user may be waiting.
-- After one request has used up its retries during an outage, later requests are attempted only twice until the store
-  responds again. Without this limit, a recovery would wait 40 seconds to write each of its dozens of journal entries.
+- Once a request exhausts its retries during an outage, later requests get only two attempts until the store responds
+  again. Otherwise, a recovery would wait 40 seconds for each of its dozens of journal writes.
 - If the endpoint has never accepted a connection, interactive read-only commands fail after three seconds, because the
-  address is probably wrong. This rule does not apply to the operator or to commands that save a snapshot.
+  address is probably wrong. This does not apply to the operator or to commands that save a snapshot.
 
-botocore's own retries are not used, because they finish within a second and its retry quota disables them after nine
-failures. The retry delays need no jitter, because requests already fail at different times.
+botocore's built-in retries are not used, because they give up within a second and its retry quota disables them after
+nine failures. The backoff needs no jitter, because requests already fail at different times.
 """
 
 from __future__ import annotations
@@ -163,9 +163,8 @@ class ChecksumNegotiator:
     def send(self, request: Callable[[str], T]) -> T:
         """Call `request` with each checksum algorithm until the store accepts one, and return the response.
 
-        If a fallback algorithm succeeds, future requests skip the algorithms that were rejected. If all algorithms
-        fail, the first error is raised and all of them remain enabled, because most rejections are unrelated to
-        checksums.
+        After a success, future requests skip the rejected algorithms. If every attempt fails, the first error is raised
+        and no algorithm is disabled, because the cause is probably unrelated to checksums.
         """
         first_error: StoreMisconfigured | None = None
         for index, algorithm in enumerate(algorithms := self._algorithms):
@@ -357,8 +356,8 @@ class S3Bucket:
     def head_object(self, key: str, *, retry_policy: RetryPolicy | None = None) -> S3Response:
         """Return the HeadObject response for `key`.
 
-        S3 returns 404 for both a missing object and a missing bucket. The first time this method receives a 404, it
-        therefore checks that the bucket exists.
+        S3 returns 404 for both a missing object and a missing bucket, so the first 404 triggers a check that the bucket
+        exists.
         """
         try:
             return self.call("head_object", key=key, retry_policy=retry_policy, **self.sse_c_parameters)
@@ -393,7 +392,7 @@ class S3Bucket:
     def creation_parameters(self, *, write_id: str) -> S3Parameters:
         """Return the request parameters for creating an object.
 
-        If a retention period is configured, its end is calculated from the current time.
+        The retention period, if configured, starts at the current time.
         """
         section = self.section
         parameters = {"Metadata": {WRITE_ID_KEY: write_id}, **self.encryption_parameters()}

@@ -1,14 +1,14 @@
 """Streaming multipart uploads of objects whose size is not known in advance.
 
 An object becomes visible only when the upload is committed. If the object is smaller than one part, it is sent in a
-single request during the commit. Abandoned uploads remain in the store until a later cleanup aborts them.
+single request during the commit. Abandoned uploads remain in the store until they are cleaned up.
 
 A multipart upload always checks for an existing object before it completes, because some stores support If-None-Match
 for PutObject but ignore or reject it for CompleteMultipartUpload.
 
-An upload keeps in memory the part that is being filled and the parts that are being sent. At any time, it sends either
-up to `upload_threads` parts of the initial size or one larger part. Buffers are reused, because writing to newly
-allocated memory causes a page fault every 4 KiB.
+Only the current part and in-flight parts are kept in memory. Up to `upload_threads` parts are sent in parallel, but if
+the part size grows, parts are sent one at a time. Buffers are reused, because writing to newly allocated memory causes
+a page fault every 4 KiB.
 """
 
 from __future__ import annotations

@@ -99,8 +99,7 @@ class S3BucketWriter(S3Bucket):
     def conditional_writes(self) -> ConditionalWriteSupport:
         """Return the store's level of support for conditional writes.
 
-        The first call tests the store and caches the result. If the test raises an error, the next call repeats the
-        test.
+        The first call probes the store and caches the result. Errors are not cached.
         """
         with self._mutex:
             if self._probe_result is None:
@@ -215,10 +214,10 @@ class S3BucketWriter(S3Bucket):
                 continue
 
     def _put_probe(self, key: str, **condition: Any) -> str | None:
-        """Write the object that tests conditional writes, and return its version ID if it has one.
+        """Write a probe object to test conditional writes, and return its version ID, if any.
 
         The configured encryption is applied, because a bucket policy may require it. Other object settings, such as
-        retention, are not applied.
+        retention, are not.
         """
         body = b"etcd-dr asks whether this store honours If-None-Match\n"
         encryption = self.encryption_parameters()

@@ -73,7 +73,7 @@ def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 @rule.talos(_QUORUM_LOST)
 def talos_quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """Detect quorum loss from the state of the Talos etcd services if the health check was inconclusive."""
+    """If the health check was inconclusive, infer quorum loss from the Talos etcd service states."""
     if (
         observation.has_quorum is not False
         or observation.quorum is None
@@ -205,7 +205,7 @@ def _quorum_evidence(quorum: Quorum) -> dict[str, EvidenceValue]:
 def _voter_statuses(check: ClusterCheck) -> list[MemberStatus]:
     """Return the statuses of the voting members.
 
-    Learners are excluded because they never start an election, so they keep reporting a leader that is gone.
+    Learners are excluded because they never start elections and can therefore report a stale leader.
     """
     return [status for _, status in check.view.statuses if not status.is_learner]
 
@@ -390,7 +390,7 @@ def unexpected_id(check: ClusterCheck) -> Iterator[RuleMatch]:
 def foreign_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report endpoints that belong to a different etcd cluster.
 
-    Nothing is reported if it is unclear which of the clusters is the intended one.
+    Nothing is reported if the target cluster cannot be identified.
     """
     if check.view.cluster_id is None or not check.view.is_certain:
         return
@@ -580,12 +580,11 @@ def diverged_by_revision(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 def _have_diverged(left: EndpointObservation, right: EndpointObservation) -> bool:
-    """Return whether the revisions of two members show that their data has diverged.
+    """Return whether two members have diverged, based on their revisions.
 
-    If both members were idle and have the same applied index, their revisions must be equal. This comparison is
-    unreliable for a busy member, because etcd does not read the revision and the applied index atomically. In all other
-    cases, the function therefore checks whether one member is ahead by more revisions than its additional Raft entries
-    could have created.
+    Idle members with the same applied index must have the same revision. This test is unreliable for busy members,
+    because etcd does not read the two values atomically. In all other cases, the members have diverged if their
+    revisions differ by more than their Raft indexes can explain.
     """
     left_status = left.latest_status
     right_status = right.latest_status

@@ -1,8 +1,8 @@
 """Rules for the data directory, disk space, disk latency and database size.
 
-Latency percentiles are the upper bounds of histogram buckets. A histogram that covers the entire life of the process
-can be dominated by slow writes during cluster setup. A finding based on such a histogram is labeled accordingly, and is
-critical only if the newest samples are also slow.
+Latency percentiles are the upper bounds of histogram buckets. Histograms accumulated since process start can be skewed
+by slow writes during cluster setup. Findings based on them mention this time range, and are critical only if recent
+latency is also high.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ _MIN_SLOW_SAMPLES = 2
 class Latency:
     """A latency histogram and the period that it covers.
 
-    If `window_seconds` is None, `observed` covers the time since the process started, and `newest` holds any samples
-    from the last few seconds.
+    If `window_seconds` is None, `observed` is cumulative since process startup, and `newest` covers the last few
+    seconds.
     """
 
     observed: Histogram
@@ -53,7 +53,7 @@ class Latency:
         return self.window_seconds is None
 
     def currently_exceeds(self, limit: float) -> bool:
-        """Return whether a percentile above `limit` reflects the current latency and not just an earlier spike."""
+        """Return whether latency is still above `limit`, to rule out a past spike."""
         if not self.is_since_start:
             return True
         within = max((count for bound, count in self.newest.buckets if bound <= limit), default=0.0)
@@ -68,10 +68,10 @@ def measure_latency(
     *,
     min_samples: float,
 ) -> Latency:
-    """Return a member's latency histogram for the period since an earlier health check.
+    """Return a member's recent latency histogram, using an earlier health check as the baseline.
 
-    If there is no usable earlier check, or if it was too recent to provide enough samples, the histogram covers the
-    entire time since etcd started.
+    Falls back to the cumulative histogram since etcd started if the baseline is missing or too recent to provide enough
+    samples.
     """
     metrics = endpoint.http.metrics.value
     if metrics is None:
@@ -304,7 +304,7 @@ def slow_fsync(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStat
 def slow_commit(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
     """Report slow backend commits.
 
-    Nothing is reported if slow WAL fsync calls on the same disk already cause a finding of equal or higher severity.
+    This finding is suppressed if the same disk has a WAL fsync finding of equal or higher severity.
     """
     limits = (check.thresholds.commit_advice_seconds, check.thresholds.commit_warning_seconds, float("inf"))
     fsync_rank = max((match.severity.rank for match in _evaluate_fsync(check, endpoint) if match.severity), default=0)
@@ -388,9 +388,8 @@ def _evaluate_latency(
 def data_not_mounted(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report a node whose etcd disk is not mounted.
 
-    The suggested fix includes restarting etcd, because a running process would keep using the directory that the mount
-    hides. The restart command uses `--no-block`, because the systemd unit does not finish starting until the cluster
-    has quorum.
+    The suggested fix restarts etcd, which would otherwise keep using the directory underneath the new mount. The
+    restart uses `--no-block`, because the systemd unit does not become active until the cluster has quorum.
     """
     missing = node.missing_disk
     if missing is None:

@@ -96,7 +96,7 @@ _STORE_RULES = _find_rules(ClusterCheck, (store,))
 
 
 def finding_codes(*subjects: type) -> dict[str, FindingCode]:
-    """Return the finding codes that the rules for the given input types can report.
+    """Return the possible finding codes for the given rule input types.
 
     If no types are given, all codes are returned, including legacy codes.
     """
@@ -249,10 +249,9 @@ def unreachable_members(report: HealthReport) -> Mapping[str, Finding]:
 
 
 def with_log_causes(report: HealthReport, observation: HostsObservation | TalosObservation) -> HealthReport:
-    """Return a copy of the report that uses the etcd logs to explain why members are unreachable.
+    """Return a copy of the report with failure causes from the etcd logs.
 
-    The finding for each unreachable member is extended with the first cause found in that member's log. The finding
-    codes do not change.
+    For each unreachable member, the first cause in its log is added to its finding. The finding codes do not change.
     """
     causes: dict[str | None, Finding] = {}
     for finding in evaluate(observation):

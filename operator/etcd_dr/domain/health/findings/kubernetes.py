@@ -443,7 +443,7 @@ def controller_log_causes(observation: TalosObservation, node: TalosReport) -> I
 
 
 def _active_log_lines(cause: LogCause, observation: TalosObservation, node: TalosReport) -> Sequence[str]:
-    """Return the log lines that show that the problem described by `cause` still affects the node.
+    """Return the log lines indicating that a problem is still active on the node.
 
     The controller log and the kubelet log are evaluated separately, because one may show that the problem is resolved
     while the other still reports it.
@@ -480,7 +480,7 @@ def _logs(node: TalosReport) -> tuple[Sequence[str], ...]:
 
 
 def _node_time(observation: TalosObservation, node: TalosReport) -> datetime:
-    """Return the time of the observation according to the node's clock, for comparison with log timestamps."""
+    """Convert the observation time to the node's clock, for comparison with log timestamps."""
     return to_remote_time(node.clock.value, observation.taken_at)
 
 

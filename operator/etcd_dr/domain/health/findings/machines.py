@@ -1,4 +1,4 @@
-"""Rules for clocks, hostnames, swap, the Talos machine type and stage, and software versions."""
+"""Health rules for clocks, hostnames, swap, software versions and Talos machine state."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from etcd_dr.hints import ShellCommand, hint
 def clock_skew(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report members whose clocks differ from the local clock.
 
-    If all members' clocks agree with each other, the local clock is reported as wrong instead.
+    If the members' clocks are in sync with each other, attribute the skew to the local clock.
     """
     thresholds = check.thresholds
     commands = hint(ShellCommand("timedatectl"), ShellCommand("chronyc tracking"))

@@ -1,7 +1,7 @@
-"""Rules for problems in the members' data files that have no effect until a restart or an upgrade.
+"""Rules for data file problems that surface only when a member is restarted or upgraded.
 
-These problems are reported not only by `upgrade check`, but also by `health` and `doctor`, so that users can fix them
-early. docs/concepts/upgrade-checks.md explains each problem and lists the releases that were tested.
+`upgrade check` reports these problems. `health` and `doctor` also report them, so that users can fix them early.
+docs/concepts/upgrade-checks.md explains each problem and lists the tested releases.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ def unfinished_downgrade(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 @rule.hosts(_UNFINISHED_DOWNGRADE)
 def unfinished_downgrade_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
-    """Report an unfinished downgrade that is recorded in the nodes' database files, on etcd before 3.6.
+    """Report an unfinished downgrade found in the nodes' database files (etcd 3.5 and earlier).
 
     All members store the same downgrade record, so only the first affected node is reported.
     """
@@ -252,11 +252,11 @@ def stale_records_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]
 
 @rule.cluster(_REMOVED, _LEARNER)
 def stale_records_in_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report incorrect member records in the cluster's newest snapshot.
+    """Report stale member records in the cluster's newest snapshot.
 
-    Some etcd releases delete the records of removed members at startup. If every member has restarted with such a
-    release since the snapshot was taken, those records are not reported. Outdated learner records are corrected only
-    after a second restart, so they are reported until a newer snapshot shows that they are correct.
+    Some etcd releases delete the records of removed members at startup, so these records are ignored if all members
+    have since restarted on one of those releases. Stale learner records take two restarts to fix, so they are reported
+    until a newer snapshot confirms the fix.
     """
     newest = check.snapshots.newest if check.snapshots else None
     if newest is None or not is_from_cluster(check, newest):
@@ -284,7 +284,7 @@ def is_from_cluster(check: ClusterCheck, snapshot: Manifest) -> bool:
 
 
 def all_databases_repaired(check: ClusterCheck, *, since: datetime) -> bool:
-    """Return whether every member was started after `since` with a release that repairs its stored member list."""
+    """Return whether all members started after `since` on an etcd version that repairs stored member lists."""
 
     def is_repaired(row: ListedMember) -> bool:
         version = EtcdVersion.parse(row.status.version) if row.status else None
@@ -357,10 +357,10 @@ def v2_content_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     )
 )
 def v2_requests_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
-    """Report v2 requests in the WAL that would crash the target version.
+    """Report v2 requests in the WAL that would crash etcd after an upgrade.
 
-    etcd 3.6 crashes on v2 requests other than its own internal requests. etcd 3.7.0 to 3.7.3 also crash on the internal
-    requests that a 3.5 member writes at every start. See docs/concepts/upgrade-checks.md.
+    etcd 3.6 crashes on all v2 requests except internal ones. etcd 3.7.0 to 3.7.3 also crash on the internal requests
+    that etcd 3.5 writes on every startup. See docs/concepts/upgrade-checks.md.
     """
     fatal_requests = {}
     for member in upgrade.members:

@@ -1,7 +1,7 @@
-"""Rules for etcd in a StatefulSet, based on the StatefulSet, pods, PVCs and volumes in the Kubernetes API.
+"""Health rules that check an etcd StatefulSet and its pods, PVCs and volumes through the Kubernetes API.
 
-Both `health` and `doctor` run these rules. The exception is `pod.claim_unseen`, which needs a utility pod and runs only
-in `doctor`. The remedies avoid restarting pods or deleting data, and remind the user to update the chart or manifest
+Both `health` and `doctor` run these rules, except that `pod.claim_unseen` needs a utility pod and runs only in
+`doctor`. Suggested fixes avoid restarting pods or deleting data, and remind the user to update the chart or manifest
 that defines the StatefulSet.
 """
 
@@ -596,7 +596,7 @@ def ordered_probe(observation: StatefulSetObservation, statefulset: StatefulSet)
 def _requires_quorum(probe: Document) -> bool:
     """Return whether the probe performs a linearizable read, which fails without quorum.
 
-    This applies to /readyz, /health and `etcdctl endpoint health`, which Bitnami's healthcheck.sh also runs.
+    Such probes include /readyz, /health and `etcdctl endpoint health` (used by Bitnami's healthcheck.sh).
     """
     path, _, query = probe.get("httpGet", {}).get("path", "").partition("?")
     if path in ("/readyz", "/readyz/linearizable_read", "/health"):

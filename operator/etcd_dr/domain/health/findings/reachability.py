@@ -414,8 +414,8 @@ def peer_disconnected(check: ClusterCheck, endpoint: EndpointObservation, _: Mem
 def peer_slow(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report slow network links between members.
 
-    Each link is measured from both ends. To avoid duplicate findings, a slow link is reported only for whichever of its
-    two members has more slow links.
+    Each link is measured from both ends but reported only once. The finding is attributed to the member that has more
+    slow links.
     """
     links = [link for endpoint in check.view.reachable for link in _find_slow_links(check, endpoint)]
     while links:
@@ -450,11 +450,10 @@ class _SlowLink(NamedTuple):
 
 
 def _find_slow_links(check: ClusterCheck, endpoint: EndpointObservation) -> Iterator[_SlowLink]:
-    """Yield the links from this member to its peers whose round-trip time exceeds the threshold.
+    """Yield the member's peer links whose round-trip time exceeds the threshold.
 
-    The 99th percentile is normally compared with the threshold. Shortly after etcd starts, the median is used instead.
-    etcd measures each link only twice a minute, and with so few samples a single outlier would determine the 99th
-    percentile.
+    The check uses the 99th percentile, or the median if etcd started recently. etcd samples each link only twice a
+    minute, so a single outlier would dominate the 99th percentile at first.
     """
     metrics = endpoint.http.metrics.value
     thresholds = check.thresholds

@@ -1,10 +1,10 @@
-"""The types and decorators for declaring health rules.
+"""Types and decorators for declaring health rules.
 
 - A rule depends only on its arguments. It does not read the clock, perform I/O or use the results of other rules in the
   same evaluation.
-- If the data that a rule needs is missing, the rule reports nothing, unless the missing data is itself the problem.
-- A finding's summary states the problem, its evidence holds the measurements, and its next step ends with a command.
-- The severities and description of a code are defined once and passed to the rule's decorator.
+- If required data is missing, a rule reports nothing, unless the missing data is itself the problem.
+- A finding has a problem summary, measurements as evidence, and a hint that ends with a command.
+- Each finding code's severities and description are defined once and passed to the rule's decorator.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ class RuleMatch:
 class Rule:
     """A rule function and the finding codes that it can report.
 
-    `subject` is the type or types of input that the rule applies to. `calls` takes that input and yields one tuple for
-    each call to `function`. The tuple contains a member label (or None), followed by the function's arguments.
+    `subject` specifies the input types that the rule accepts. `calls` expands an input into `(member_label, *args)`
+    tuples, and `function` is called once per tuple with `args`. The label can be None.
     """
 
     subject: type | tuple[type, ...]
@@ -68,10 +68,10 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class StatefulSetObservation:
-    """The input of the StatefulSet rules.
+    """Input to the StatefulSet health rules.
 
-    `revision` is the highest revision that any member reported, or None if it is unknown. `snapshots` is None if the
-    store was not queried.
+    `revision` is the highest revision reported by any member, or None if unknown. `snapshots` is None if the store was
+    not queried.
     """
 
     report: StatefulSetReport
@@ -93,9 +93,9 @@ def _single_call(subject: object) -> Iterator[tuple[None, object]]:
 def rule_decorator(
     subject: type | tuple[type, ...], calls: Callable[[Any], Iterable[tuple[Any, ...]]] = _single_call
 ) -> Callable[..., Callable[[Callable[..., Iterable[RuleMatch]]], Rule]]:
-    """Create a decorator that declares rules for the `subject` type. The decorator takes the rule's finding codes.
+    """Create a decorator for rules that check objects of type `subject`.
 
-    By default, the rule function is called once, with the subject as its only argument.
+    The decorator takes the rule's finding codes. By default, a rule is called once with the object to check.
     """
 
     def with_codes(*codes: FindingCode) -> Callable[[Callable[..., Iterable[RuleMatch]]], Rule]:
@@ -132,8 +132,7 @@ def _store_calls(subject: ClusterCheck | ControlPlaneObservation) -> Iterator[tu
 def _statefulset_result(subject: ClusterCheck | HostsObservation) -> ProbeResult[StatefulSetReport]:
     """Return the result of the StatefulSet query.
 
-    If `doctor` also ran a health check, the function returns `NOT_PROBED` for the node observation, because the health
-    check has already evaluated the StatefulSet.
+    For a `HostsObservation`, returns `NOT_PROBED` if a health check has already evaluated the StatefulSet.
     """
     if isinstance(subject, ClusterCheck):
         return subject.pods

@@ -81,7 +81,7 @@ def _find_causes(
 
 
 def _resolved_causes(alarms: Collection[Alarm] | None, member: Member | None) -> set[str]:
-    """Return the codes of logged problems that the current alarms and member list show to be resolved.
+    """Return the codes of logged problems that are now resolved, based on the alarms and member list.
 
     `alarms` is None if the alarms could not be listed.
     """
@@ -373,9 +373,9 @@ _STAGE_PHRASES = (
 
 
 def _preparation_stage(observation: TalosObservation, node: TalosReport) -> tuple[_PreparationStage, str]:
-    """Return how far Talos has progressed in preparing the etcd service, and the log line that shows it.
+    """Return the preparation stage of the Talos etcd service and the matching log line.
 
-    Talos pulls the kubelet image at the same time as the etcd image, so log lines about the kubelet image are ignored.
+    Talos pulls the kubelet and etcd images concurrently, so lines about the kubelet image are ignored.
     """
     _, start_marker, rest = (node.machined_log.value or "").rpartition(_PREPARATION_MARKER)
     log: Sequence[str] = rest.splitlines()
@@ -628,7 +628,7 @@ def service_waiting(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatc
 def stuck_preparing(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     """Report a Talos etcd service that cannot pull its image or is stuck in the Preparing state.
 
-    The rule cannot see the service's states from before a bootstrap, because bootstrapping clears the event history.
+    Bootstrapping clears the service's event history, so earlier states are not available.
     """
     service = node.service("etcd")
     stage, line = _preparation_stage(observation, node)

@@ -1,10 +1,10 @@
-"""Rules for the snapshot store.
+"""Health rules for the snapshot store.
 
-Most rules wrap an evaluation from another domain package, so that all commands report the same result. Only verified
-snapshots count as backups.
+Most rules delegate to other domain packages, so that all commands report the same result. Only verified snapshots count
+as backups.
 
-Without a health check, `doctor` reports `backup.store`, `backup.none` and `backup.old` instead of `store.unreachable`,
-`snapshot.never` and `snapshot.stale`.
+If `doctor` runs no health check, it reports `backup.store`, `backup.none` and `backup.old` instead of
+`store.unreachable`, `snapshot.never` and `snapshot.stale`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Rules that check whether the cluster is ready for an upgrade.
 
-`ORDERED_RULES` lists these rules and those in member_files.py in the order in which their findings must be fixed.
+`ORDERED_RULES` sets the order for fixing findings, and includes the rules from member_files.py.
 """
 
 from __future__ import annotations
