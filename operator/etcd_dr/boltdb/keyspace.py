@@ -25,7 +25,8 @@ MAX_REVISION = (1 << 63) - 1
 _RECORDS_PER_CHUNK = 16_384
 _RECORDS_PER_BATCH = 32_768
 _BYTES_PER_BATCH = 9 << 20
-_LEAVES_PER_CHUNK = (128, 2_048)
+_LEAVES_PER_CHUNK = (128, 1_024)
+"""The minimum and maximum. Each chunk is read several times, which is faster while its 4 MB stay in the CPU cache."""
 _HIGHEST = np.uint64(0xFFFF_FFFF_FFFF_FFFF)
 
 
