@@ -59,8 +59,8 @@ class MemberRestoreRequest:
     - `database` is another member's restored database to reuse. If it is set, the restore tool creates only the WAL.
     - `may_link` allows hard-linking `database` instead of copying it. The file must then not be modified through either
       path.
-    - `early_copies` lists possible partial copies of the database. If one exists, it is moved into the data directory
-      and brought up to date.
+    - `early_copies` lists the paths to check for a partial copy of the database. If a copy exists, it is moved into the
+      data directory and brought up to date.
     """
 
     source: Path

@@ -204,8 +204,8 @@ class ClusterDetector:
     def _needs_tunnel(self, node: DiscoveredNode) -> bool:
         """Return whether to connect to the node's etcd member through an SSH tunnel.
 
-        A tunnel is used unless a direct connection succeeds. Even "connection refused" may come from a firewall, which
-        would also block verification after a restore.
+        A tunnel is used if the direct connection fails for any reason. "Connection refused" can come from a firewall
+        instead of a stopped etcd. In that case, the restored member could not be verified without a tunnel.
         """
         endpoint = _endpoint_of(node)
         if endpoint is None or not isinstance(shell := self._shell(node), SshShell):

@@ -254,9 +254,9 @@ def stale_records_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]
 def stale_records_in_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report stale member records in the cluster's newest snapshot.
 
-    Some etcd releases delete the records of removed members at startup, so these records are ignored if all members
-    have since restarted on one of those releases. Stale learner records take two restarts to fix, so they are reported
-    until a newer snapshot confirms the fix.
+    Some etcd versions delete the records of removed members at startup. These records are not reported if every member
+    runs such a version and has restarted since the snapshot was taken. A stale learner record takes two restarts to
+    fix, so it is reported until a newer snapshot confirms the fix.
     """
     newest = check.snapshots.newest if check.snapshots else None
     if newest is None or not is_from_cluster(check, newest):
