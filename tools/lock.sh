@@ -14,10 +14,10 @@ if ! uv --version >/dev/null 2>&1; then
 fi
 # --universal creates one lock file for all platforms and for Python 3.11 and newer. Index URLs are omitted.
 resolve() { uv pip compile --python-version 3.11 --universal --generate-hashes --no-emit-index-url --no-header --quiet "$@"; }
-resolve pyproject.toml --group test --output-file "$lock" "$@"
+resolve pyproject.toml --all-extras --group test --output-file "$lock" "$@"
 # The image uses the same versions as the tests, with separate lock files for runtime and build dependencies.
 image=deploy/image
-resolve pyproject.toml --constraints "$lock" --no-annotate --output-file $image/requirements.lock --upgrade
+resolve pyproject.toml --all-extras --constraints "$lock" --no-annotate --output-file $image/requirements.lock --upgrade
 # hatchling needs `editables` for the editable install of `make demo`.
 { echo editables; python3 -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"], sep="\n")'; } |
   resolve - --constraints "$lock" --no-annotate --output-file $image/build.lock --upgrade

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from etcd_dr.adapters.stores.extras import requires_extra
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.context import Cancellation, Context, EventSink
@@ -58,6 +59,20 @@ def open_store(
             cancellation=context.cancellation,
             fail_fast=context.fail_fast,
             allow_empty_segments=allow_empty_segments,
+        )
+    elif section.azure is not None:
+        with requires_extra("azure", store=section.name):
+            from etcd_dr.adapters.stores.azure import AzureObjectStore
+
+        store = AzureObjectStore(
+            section.azure, prefix=section.prefix, context=context, allow_empty_segments=allow_empty_segments
+        )
+    elif section.gcs is not None:
+        with requires_extra("gcs", store=section.name):
+            from etcd_dr.adapters.stores.gcs import GcsObjectStore
+
+        store = GcsObjectStore(
+            section.gcs, prefix=section.prefix, context=context, allow_empty_segments=allow_empty_segments
         )
     else:
         raise AssertionError(f"no adapter for store type {section.kind}")

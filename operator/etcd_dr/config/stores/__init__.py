@@ -21,13 +21,17 @@ from urllib.parse import quote
 from pydantic import Field, ValidationError, model_validator
 
 from etcd_dr.config.fields import STRAY_CHARACTERS, Prefix, Section, StoreTypeSection, format_field_errors
+from etcd_dr.config.stores.azure import AzureSection
 from etcd_dr.config.stores.directory import DirectorySection, exists, expand_path, is_directory
+from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.layout import FORMAT_VERSION, is_cluster_name
 
 __all__ = [
     "COMMAND_LINE_STORE_NAME",
+    "AzureSection",
     "DirectorySection",
+    "GcsSection",
     "ResolvedStore",
     "S3Section",
     "StoreSection",
@@ -45,13 +49,15 @@ _VARIABLE = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})")
 
 
 class StoreSection(Section):
-    """A snapshot store. Specify exactly one of `s3` or `directory`."""
+    """A snapshot store. Specify exactly one of `s3`, `azure`, `gcs` or `directory`."""
 
     name: str = Field(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")
     """Name by which clusters refer to the store."""
     prefix: Prefix = ""
     """Prefix for all objects that etcd-dr writes."""
     s3: S3Section | None = None
+    azure: AzureSection | None = None
+    gcs: GcsSection | None = None
     directory: DirectorySection | None = None
 
     @classmethod

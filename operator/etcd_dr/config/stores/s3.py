@@ -1,27 +1,18 @@
-"""Settings for a store in an S3-compatible bucket.
-
-Every scalar setting can also be specified as a URL query parameter, as in
-`s3://bucket/prefix?region=eu-1&path_style=true`. This lets users apply a setting that an error message suggests without
-creating a configuration file. Credentials in a URL are rejected, because command-line arguments are visible to every
-process on the machine.
-"""
+"""Settings for a store in an S3-compatible bucket."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import timedelta
-from difflib import get_close_matches
 from pathlib import Path
 from typing import ClassVar, Literal, Self
-from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
-from etcd_dr.config.connections import suggest_ipv6_brackets
 from etcd_dr.config.durations import Duration, PositiveDuration
-from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath, StoreTypeSection, Text
-from etcd_dr.domain.text import singular_or_plural
+from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath, Text
+from etcd_dr.config.stores.bucket import BucketSection, validate_endpoint
 
 _MIB = 1 << 20
 _AWS_HOST = re.compile(r"s3(?:[.-](?P<region>[a-z0-9-]+))?\.amazonaws\.com")
@@ -41,11 +32,15 @@ Bucket ARNs are excluded because botocore does not accept them.
 """
 
 
-class S3Section(StoreTypeSection):
+class S3Section(BucketSection):
     """An S3-compatible bucket. If no credentials are configured, the default boto3 credential chain is used
     (environment, shared files, web identity, instance role)."""
 
     url_example: ClassVar[str] = "s3://bucket/prefix"
+    kind: ClassVar[str] = "s3"
+    location_settings: ClassVar[tuple[str, ...]] = ("endpoint", "region", "path_style", "ca_file")
+    file_only_settings: ClassVar[tuple[str, ...]] = ("tags",)
+    credentials_advice: ClassVar[str] = "environment variables (such as AWS_ACCESS_KEY_ID) or credentials_file"
 
     bucket: str = Field(min_length=3, max_length=255)
     """Name of an existing bucket. For a bucket of another Ceph tenant, use TENANT:BUCKET."""
@@ -138,15 +133,7 @@ class S3Section(StoreTypeSection):
     @field_validator("endpoint")
     @classmethod
     def _check_endpoint(cls, text: str | None) -> str | None:
-        if text is not None and "://" not in text and not re.search(r"[@\s]", text):
-            raise CorrectableValue(
-                f"the URL has no scheme; use https://{text}, or http://{text} if the server does not use TLS"
-            )
-        if text is not None and (not text.startswith(("http://", "https://")) or "@" in text):
-            raise CorrectableValue("invalid URL; use https://host or https://host:port")
-        if text is not None and (corrected := suggest_ipv6_brackets(text)):
-            raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")
-        return text
+        return validate_endpoint(text)
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -181,26 +168,6 @@ class S3Section(StoreTypeSection):
         return tuple(path for path in paths if path is not None)
 
     @classmethod
-    def parse_url(cls, text: str) -> dict[str, object]:
-        try:
-            parts = urlsplit(text)
-            parameters = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
-        except ValueError as error:
-            raise ValueError(f"invalid URL: {error}") from error
-        if "@" in parts.netloc:
-            raise ValueError(
-                "the URL must not contain credentials; use environment variables (such as AWS_ACCESS_KEY_ID) or "
-                "credentials_file"
-            )
-        query = {name: value.strip(STRAY_CHARACTERS) for name, value in parameters}
-        if unknown := sorted(set(query) - set(_URL_SETTINGS)):
-            raise ValueError(_describe_unknown_parameters(unknown))
-        bucket = parts.netloc.strip(STRAY_CHARACTERS)
-        if not bucket or parts.fragment:
-            raise ValueError("invalid bucket URL; use s3://bucket or s3://bucket/prefix")
-        return {"prefix": unquote(parts.path.rstrip(STRAY_CHARACTERS)), "s3": {"bucket": bucket, **query}}
-
-    @classmethod
     def suggest_url(cls, scheme: str, rest: str) -> str:
         """Convert a plain HTTP URL or restic's `s3:HOST/BUCKET/PREFIX` to the etcd-dr format."""
         if scheme not in ("s3", "http", "https") or "@" in rest:
@@ -216,31 +183,3 @@ class S3Section(StoreTypeSection):
         if aws := _AWS_HOST.fullmatch(host):
             return f"s3://{bucket}" + (f"?region={aws['region']}" if aws["region"] else "")
         return f"s3://{bucket}?endpoint={protocol or 'https'}://{host}"
-
-    def url_with_settings(self, url: str, *, include_all: bool) -> str:
-        names = _URL_SETTINGS if include_all else _LOCATION_SETTINGS
-        values = self.model_dump(mode="json", include=set(names), exclude_unset=True, exclude_none=True)
-        settings = {name: str(value).lower() if isinstance(value, bool) else value for name, value in values.items()}
-        return quote(url, safe="/:") + (f"?{urlencode(settings, safe='/:')}" if settings else "")
-
-    def with_max_timeout(self, limit: timedelta) -> Self:
-        return self if self.call_timeout <= limit else self.model_copy(update={"call_timeout": limit})
-
-
-_URL_SETTINGS = tuple(name for name in S3Section.model_fields if name not in ("bucket", "tags"))
-_LOCATION_SETTINGS = ("endpoint", "region", "path_style", "ca_file")
-"""The names of the settings that are needed to connect to a bucket.
-
-When etcd-dr prints the URL of a configured store, it includes only these settings.
-"""
-
-
-def _describe_unknown_parameters(names: Sequence[str]) -> str:
-    if "tags" in names:
-        return "tags cannot be set in a URL; set stores[].s3.tags in a configuration file"
-    suggestions = {name: get_close_matches(name.lower().replace("-", "_"), _URL_SETTINGS, 1) for name in names}
-    details = ", ".join(
-        f"{name[:80]} (did you mean {matches[0]}?)" if matches else name[:80] for name, matches in suggestions.items()
-    )
-    supported = "" if all(suggestions.values()) else f"; supported parameters: {', '.join(_URL_SETTINGS)}"
-    return f"unknown URL {singular_or_plural(len(names), 'parameter', 'parameters')}: {details}{supported}"
