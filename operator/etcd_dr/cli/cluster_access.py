@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -130,21 +130,28 @@ def _plain_directory(invocation: Invocation) -> tuple[Path | None, str | None]:
 
 @contextmanager
 def open_cluster(
-    invocation: Invocation, context: Context | None = None, *, by_members: bool = False
+    invocation: Invocation, context: Context | None = None, *, by_members: bool = False, all_stores: bool = False
 ) -> Iterator[ClusterAccess]:
     """Open the cluster's store for the duration of the `with` block.
 
-    If the block changes any snapshots, the store's snapshot index is updated afterward.
+    If `all_stores` is set, the archive includes the cluster's copies. If the block changes any snapshots, each store's
+    snapshot index is updated afterward.
 
     A store can contain several clusters. If the user did not specify a cluster and `by_members` is set, the cluster is
     identified by querying the etcd endpoints. Raises UsageError if the cluster is still ambiguous.
     """
     from etcd_dr.wiring import layout_of
+    from etcd_dr.wiring.copies import with_copies
 
     workflow_context = context or invocation.context()
-    with open_selected_store(invocation.target(queries_members=by_members), workflow_context) as (target, store):
+    with (
+        open_selected_store(invocation.target(queries_members=by_members), workflow_context) as (target, store),
+        ExitStack() as stack,
+    ):
         cluster = resolve_cluster_name(target, store, workflow_context, by_members=by_members)
         archive = Archive(store, layout_of(target.require_store(), cluster), workflow_context)
+        if all_stores:
+            archive = stack.enter_context(with_copies(archive, target))
         try:
             yield ClusterAccess(archive, lambda: target)
         except StoreFull as error:
@@ -152,14 +159,20 @@ def open_cluster(
 
             add_free_space_hint(error, cluster, target.retention.policy)
             raise
-        if archive.cache.has_changed_snapshots:
-            update_index(archive)
+        for store_archive in archive.per_store:
+            if store_archive.cache.has_changed_snapshots:
+                update_index(store_archive)
 
 
 @contextmanager
 def open_selected_store(target: Target, context: Context) -> Iterator[tuple[Target, ObjectStore]]:
     from etcd_dr.wiring import open_store, open_target_store
+    from etcd_dr.wiring.copies import open_or_defer
 
+    if target.copies:  # The copies must remain usable if the main store's credentials are lost.
+        with closing(open_or_defer(target.stores[0], context, target.trust)) as store:
+            yield target, store
+        return
     resolved = choose_store(target, open_store=lambda section: open_store(section, context, target.trust))
     with closing(open_target_store(resolved, context)) as store:
         yield resolved, store

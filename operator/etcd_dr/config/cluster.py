@@ -373,6 +373,15 @@ class RetentionSection(Section):
             )
 
 
+class CopySection(Section):
+    """An additional store that receives a verified copy of the cluster's snapshots and change log."""
+
+    store: str
+    """Name of an entry in `stores`."""
+    retention: RetentionSection | None = None
+    """Retention policy for this store. Defaults to the cluster's policy. If set, it replaces that policy entirely."""
+
+
 class HealthSection(Section):
     """Health checks for the operator and `etcd-dr health`."""
 
@@ -496,6 +505,8 @@ class ClusterSection(Section):
     store: str = ""
     """Name of an entry in `stores`. Required unless `watch` is set, in which case it defaults to the only other
     store."""
+    copies: tuple[CopySection, ...] = ()
+    """Additional stores. Each store is sufficient for a recovery."""
     watch: WatchSection | None = None
     """Verify the snapshots of another tool in place. etcd-dr then takes no snapshots of this cluster."""
     schedule: ScheduleSection | None = None
@@ -547,6 +558,19 @@ class ClusterSection(Section):
             raise ValueError(
                 "companions.node_files and companions.kubeadm require node access; configure control_plane"
             )
+        return self
+
+    @model_validator(mode="after")
+    def _check_copies(self) -> Self:
+        if self.copies and self.watch is not None:
+            raise ValueError("external backups cannot be copied to other stores; remove `copies` or `watch`")
+        names = {self.store}
+        for copy in self.copies:
+            if copy.store in names:
+                raise ValueError(f"copies: the cluster already uses store {copy.store!r}; specify each store only once")
+            names.add(copy.store)
+            if copy.retention is not None:
+                copy.retention.check_against(self.schedule)
         return self
 
     def _check_change_log(self) -> None:

@@ -45,8 +45,9 @@ from etcd_dr.config.durations import parse_duration
 from etcd_dr.config.fields import STRAY_CHARACTERS, format_field_errors
 from etcd_dr.config.helm_values import has_aws_credentials
 from etcd_dr.config.model import Config, EncryptionSection, TrustSection
-from etcd_dr.config.stores import StoreSection, resolve_store
-from etcd_dr.config.target import SrvDiscovery, Target
+from etcd_dr.config.store_location import location_of
+from etcd_dr.config.stores import COMMAND_LINE_STORE_NAME, StoreSection, resolve_store
+from etcd_dr.config.target import ClusterStore, SrvDiscovery, Target
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.nodes.discovery import node_name
 from etcd_dr.domain.signatures import Signer
@@ -186,7 +187,8 @@ def _build_cluster_target(config: Config, cluster: ClusterSection) -> Target:
     target = _build_base_target(config, name=cluster.name, store=config.store_of(cluster)).replace(
         **_shared_fields(cluster)
     )
-    target = _attach_statefulset(target)
+    copies = (ClusterStore(config.store(copy.store), copy.retention or cluster.retention) for copy in cluster.copies)
+    target = _attach_statefulset(target.replace(copies=tuple(copies)))
     if cluster.watch is None:
         return target
     drill = cluster.drill
@@ -205,7 +207,7 @@ def _shared_fields(section: Config | ClusterSection) -> dict[str, Any]:
 
     To make a new configuration section available to commands, add a field with the same name to `Target`.
     """
-    names = {field.name for field in fields(Target)} - {"name", "store"}
+    names = {field.name for field in fields(Target)} - {"name", "store", "copies"}
     return {name: getattr(section, name) for name in type(section).model_fields if name in names}
 
 
@@ -521,12 +523,36 @@ def _with_store(
         error_type = UsageError if source == "--store" else ConfigError
         raise error_type(str(error), subject=source) from error
     ambiguity_error = StoreMisconfigured(resolved.ambiguity, subject=f"{source} {text}", next_step=resolved.next_step)
+    if target.copies:
+        target = _select_one_store(target, resolved.folder_of[0] if resolved.folder_of else resolved.section)
     return target.replace(
         store=resolved.section,
         store_doubt=ambiguity_error if resolved.ambiguity else None,
         folder_of=resolved.folder_of,
         notes=(*target.notes, *([f"{source}: {resolved.note}"] if resolved.note else [])),
     )
+
+
+def _select_one_store(target: Target, section: StoreSection) -> Target:
+    """Restrict a cluster that has copies to one store, and apply that store's retention policy.
+
+    The store is also recognized by its URL. Otherwise, pruning a copy would apply the main store's policy to it.
+    """
+    location = location_of(section)
+    matches = [store for store in target.stores if location_of(store.section) == location]
+    if not matches and section.name == COMMAND_LINE_STORE_NAME:
+        matches = [store for store in target.stores if location_of(store.section).may_equal(location)]
+    if not matches:
+        return target.replace(copies=())
+    selected, *others = matches
+    if others:
+        raise UsageError(
+            f"the URL matches more than one of the cluster's stores: {', '.join(store.name for store in matches)}",
+            subject=location.url,
+            next_step=f"Specify the store by name, for example with --store {selected.name}.",
+        )
+    unselected = tuple(store for store in target.stores if store.name != selected.name)
+    return target.replace(copies=(), unselected_stores=unselected, retention=selected.retention)
 
 
 def _with_credentials_check(target: Target, config: Config | None, environment: Mapping[str, str]) -> Target:

@@ -21,6 +21,7 @@ from etcd_dr.config.connections import suggest_ipv6_brackets
 from etcd_dr.config.durations import Duration, PositiveDuration, format_config_duration
 from etcd_dr.config.fields import ClusterName, CorrectableValue, FilePath, ListenAddress, Section, Text
 from etcd_dr.config.helm_values import CHART_SECRETS, ChartSecrets
+from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.signatures import Signer
 
@@ -399,6 +400,26 @@ class Config(Section):
                     f"cluster {cluster.name!r}: companion files contain private keys, but encryption is disabled; to "
                     "store them unencrypted, set companions.allow_unencrypted: true"
                 )
+        return self
+
+    @model_validator(mode="after")
+    def _check_copies(self) -> Self:
+        store_names = sorted(store.name for store in self.stores)
+        for cluster in self.clusters:
+            used = [self.store_of(cluster)]
+            for copy in cluster.copies:
+                if copy.store not in store_names:
+                    raise ValueError(
+                        f"cluster {cluster.name!r}: copies: store {copy.store!r} is not defined in stores "
+                        f"(defined: {', '.join(store_names)})"
+                    )
+                store = self.store(copy.store)
+                if duplicate := next((other for other in used if location_of(other) == location_of(store)), None):
+                    raise ValueError(
+                        f"cluster {cluster.name!r}: stores {duplicate.name!r} and {store.name!r} have the same "
+                        "location; specify another bucket, directory or prefix for the copy"
+                    )
+                used.append(store)
         return self
 
     @model_validator(mode="after")

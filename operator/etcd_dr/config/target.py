@@ -53,6 +53,20 @@ class SrvDiscovery(NamedTuple):
     allows_insecure: bool = True
 
 
+@dataclass(frozen=True)
+class ClusterStore:
+    """One of a cluster's stores, with the retention policy that applies to it."""
+
+    section: StoreSection
+    retention: RetentionSection
+    error: StoreMisconfigured | None = None
+    """The reason why this machine cannot open the store, if that is known in advance."""
+
+    @property
+    def name(self) -> str:
+        return self.section.name
+
+
 @dataclass(frozen=True, kw_only=True)
 class Target:
     """A cluster, its store and its settings, merged from the configuration file, flags and environment.
@@ -74,6 +88,10 @@ class Target:
 
     It is set if the store name is ambiguous, or if the store's credentials exist only in a Kubernetes Secret.
     """
+    copies: tuple[ClusterStore, ...] = ()
+    """The stores that hold copies of `store`. It is empty if the user selected a single store with `--store`."""
+    unselected_stores: tuple[ClusterStore, ...] = ()
+    """The cluster's other stores, if `--store` selected one of several. Pins and recovery locks still apply to them."""
     watch: WatchSection | None = None
     """The settings for external backups. If they are set, etcd-dr takes no snapshots of this cluster."""
     watched_store: StoreSection | None = None
@@ -123,6 +141,11 @@ class Target:
 
     def replace(self, **changes: Any) -> Self:
         return replace(self, **changes)
+
+    @property
+    def stores(self) -> tuple[ClusterStore, ...]:
+        """The main store, followed by the copies. Raises ConfigError if no store is configured."""
+        return (ClusterStore(self.require_store(), self.retention, self.store_doubt), *self.copies)
 
     @property
     def has_encryption_keys(self) -> bool:

@@ -106,12 +106,33 @@ class Archive:
 
     Use the methods of this class to read and write records. Use `store` and `layout` directly for snapshot data,
     listings and deletions.
+
+    If `copies` is set, the functions that read the catalog, the change log and snapshot data use all stores. Writes
+    always go to `store` only.
     """
 
     store: ObjectStore
     layout: ClusterLayout
     context: Context
     cache: RecordCache = field(default_factory=RecordCache, repr=False, compare=False)
+    name: str = ""
+    """The name of the store in the configuration. It may be empty if the cluster has only one store."""
+    copies: tuple[Archive, ...] = ()
+    """The archives in the cluster's other stores."""
+
+    @property
+    def without_copies(self) -> Archive:
+        return replace(self, copies=()) if self.copies else self
+
+    @property
+    def per_store(self) -> tuple[Archive, ...]:
+        """One archive for each store, starting with `store`."""
+        return (self.without_copies, *self.copies)
+
+    def require_single_store(self) -> None:
+        """Guard an operation that must not mistake another store's objects for the objects in `store`."""
+        if self.copies:
+            raise AssertionError("this operation must run separately for each store")
 
     @property
     def cluster(self) -> str:
@@ -119,7 +140,7 @@ class Archive:
 
     def with_context(self, context: Context) -> Archive:
         """Return a copy that shares the cache but uses another context, for example to allow separate cancellation."""
-        return replace(self, context=context)
+        return replace(self, context=context, copies=tuple(copy.with_context(context) for copy in self.copies))
 
     def size_of(self, key: str) -> int | None:
         try:
@@ -158,6 +179,8 @@ class Archive:
         return existing
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None:
+        if self.name:
+            fields.setdefault("store", self.name)
         self.context.events.emit(event, level=level, cluster=self.cluster, **fields)
 
 

@@ -45,6 +45,7 @@ from etcd_dr.domain.snapshots.verification import (
     VerificationLevel,
     VerificationResult,
 )
+from etcd_dr.errors import Failure
 
 TIME_LABEL = "import.taken_at"
 """The label that records the source of an imported snapshot's timestamp."""
@@ -228,6 +229,16 @@ class RecoveredSnapshot:
     at: datetime
 
 
+@dataclass(frozen=True, slots=True)
+class StoreCatalog:
+    """The result of reading one of a cluster's stores. Either `catalog` or `failure` is set."""
+
+    name: str
+    url: str
+    catalog: Catalog | None = None
+    failure: Failure | None = None
+
+
 @dataclass(frozen=True)
 class Catalog:
     """The snapshots of one cluster, oldest first, and the other entries stored under the cluster's prefix.
@@ -247,6 +258,8 @@ class Catalog:
     """The snapshot used by the last successful recovery, or None if there is none or it was not looked up."""
     hidden: tuple[HiddenSnapshot, ...] = ()
     hidden_check_failure: HiddenCheckFailure | None = None
+    stores: tuple[StoreCatalog, ...] = ()
+    """The stores that this catalog combines, starting with the main store. It is empty for a single store."""
 
     @cached_property
     def all_snapshots(self) -> tuple[Snapshot, ...]:

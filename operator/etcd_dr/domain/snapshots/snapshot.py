@@ -53,6 +53,14 @@ class RecordSource(Protocol):
     def load(self) -> SnapshotRecords: ...
 
 
+@dataclass(frozen=True, slots=True)
+class SnapshotLocation:
+    """A store that holds a snapshot. `damage` is empty unless the snapshot is unusable in that store."""
+
+    store: str
+    damage: str = ""
+
+
 @dataclass(frozen=True, eq=False)
 class Snapshot:
     """A committed snapshot, its pin and its verification results (oldest first).
@@ -72,6 +80,8 @@ class Snapshot:
     """How far the writer's clock was ahead of the store's clock when the snapshot was taken."""
     signature: SignatureCheck = SIGNATURE_NOT_CHECKED
     """The result of checking the manifest's signature, which also covers the objects that the manifest refers to."""
+    locations: tuple[SnapshotLocation, ...] = ()
+    """The stores that hold the snapshot, in the configured order. It is empty in the catalog of a single store."""
 
     @classmethod
     def of(

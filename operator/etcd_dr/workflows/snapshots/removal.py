@@ -236,6 +236,7 @@ def _delete_on_request(archive: Archive, removal: RemovedSnapshot) -> SnapshotDe
 
 
 def delete_objects(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeletion:
+    archive.require_single_store()
     store = archive.store
     snapshot_id = SnapshotId.parse(removal.id)
     object_sizes = {stored.key: stored.size_bytes for stored in store.list(archive.layout.folder(snapshot_id))}

@@ -87,6 +87,9 @@ def apply_retention(
     Raises SnapshotDamaged if the newest verified snapshot does not match its manifest, and StoreError if the store is
     unreachable or unreadable. Cancelled can be raised between deletions.
     """
+    archive.require_single_store()
+    if catalog.stores:
+        raise AssertionError("retention requires the catalog of a single store")
     listed = list_changes(archive) if changes is not None else []
     retained_log = RetainedLog(ChangeLog.of(listed), changes.keep) if changes is not None and changes.enabled else None
     decide = partial(decide_retention, catalog, policy, now=archive.context.clock.now(), changes=retained_log)

@@ -1,0 +1,1 @@
+"""Rules for a cluster that keeps its backups in several stores."""

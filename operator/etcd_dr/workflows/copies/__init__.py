@@ -1,0 +1,1 @@
+"""Copies snapshots and the change log between a cluster's stores, and repairs damaged objects."""
