@@ -22,6 +22,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_prefix
+from etcd_dr.adapters.stores.errors import object_too_large_error
 from etcd_dr.adapters.stores.s3.bucket import (
     UNSUPPORTED_STATUSES,
     S3ObjectReader,
@@ -231,11 +232,7 @@ class S3ObjectStore(S3BucketWriter):
     def _read_small(self, reader: S3ObjectReader, key: str, *, limit_bytes: int) -> bytes:
         try:
             if reader.size_bytes > limit_bytes:
-                raise StoreError(
-                    f"the object is too large ({reader.size_bytes} bytes, expected at most {limit_bytes})",
-                    subject=self.url(key),
-                    next_step="This object was not written by etcd-dr. Inspect it with your storage provider's tools.",
-                )
+                raise object_too_large_error(self.url(key), size_bytes=reader.size_bytes, limit_bytes=limit_bytes)
             return b"".join(reader.chunks())
         finally:
             reader.close()

@@ -35,7 +35,8 @@ from urllib.parse import urlencode
 import crc32c
 
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, NoEvents
-from etcd_dr.adapters.local_files import read_user_file
+from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
+from etcd_dr.adapters.stores.errors import object_replaced_error
 from etcd_dr.adapters.stores.s3.client import build_client, is_region_inherited, open_session
 from etcd_dr.adapters.stores.s3.credentials import uses_credential_files
 from etcd_dr.adapters.stores.s3.failures import CONNECT_ERROR_NAMES, LIBRARY_ERRORS, translate_error
@@ -379,12 +380,7 @@ class S3Bucket:
         with self.translate_errors("get_object", key=key):
             location = {"Bucket": self.section.bucket, "Key": key}
             url = self._client.generate_presigned_url("get_object", Params=location, ExpiresIn=seconds)
-
-        ca_pem = b""
-        if bundle:
-            next_step = hint("Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(bundle))}"))
-            ca_pem = read_user_file(Path(bundle), next_step=next_step)
-        return PresignedUrl(url, ca_pem.decode("ascii", errors="ignore"))  # PEM comments may contain non-ASCII text
+        return PresignedUrl(url, read_ca_bundle(bundle))
 
     def close(self) -> None:
         self._client.close()
@@ -517,11 +513,7 @@ class S3ObjectReader:
         try:
             response = self._get(Range=byte_range, IfMatch=self._etag)
         except ObjectExists as error:  # here, HTTP 412 means that the ETag has changed
-            raise StoreError(
-                "the object was replaced during the download",
-                subject=self._bucket.url(self._key),
-                next_step="Try again, and check whether another client is writing to this bucket.",
-            ) from error
+            raise object_replaced_error(self._bucket.url(self._key)) from error
         self._response = response
         if response.get("ContentRange") != f"bytes {self._position}-{self.size_bytes - 1}/{self.size_bytes}":
             raise StoreUnreachable(

@@ -9,8 +9,6 @@ The clients do not retry requests, because `S3Bucket.call` handles retries.
 from __future__ import annotations
 
 import os
-import shlex
-import ssl
 from contextlib import suppress
 from datetime import datetime
 from email.utils import parsedate_to_datetime
@@ -27,11 +25,10 @@ from botocore.loaders import Loader
 from botocore.utils import parse_timestamp
 
 from etcd_dr import __version__
+from etcd_dr.adapters.stores.ca_bundle import validate_ca_bundle
 from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_credential_files
 from etcd_dr.adapters.stores.s3.transport import configure_transport
 from etcd_dr.config.stores import S3Section
-from etcd_dr.errors import ConfigError
-from etcd_dr.hints import ShellCommand, hint
 
 DEFAULT_SIGNING_REGION = "us-east-1"
 """The region used to sign requests to a custom endpoint if no region is configured.
@@ -124,7 +121,7 @@ def build_client(session: Any, section: S3Section, *, inherit_region: bool = Tru
         "s3",
         region_name=region or (DEFAULT_SIGNING_REGION if section.endpoint else None),
         endpoint_url=section.endpoint,
-        verify=_validate_ca_bundle(section.ca_file) if section.ca_file else None,
+        verify=validate_ca_bundle(section.ca_file) if section.ca_file else None,
         config=Config(
             signature_version="s3v4",
             connect_timeout=section.connect_timeout.total_seconds(),
@@ -151,18 +148,3 @@ def _addressing_style(section: S3Section) -> str:
         return "path"
     # For a custom endpoint, botocore treats "auto" as "path".
     return "virtual" if section.endpoint else "auto"
-
-
-def _validate_ca_bundle(path: Path) -> str:
-    try:
-        ssl.create_default_context(cafile=str(path))
-    except (OSError, ssl.SSLError) as error:
-        raise ConfigError(
-            f"cannot load the CA bundle: {error.strerror or error}",
-            subject=str(path),
-            next_step=hint(
-                "The CA bundle must be in PEM format. Inspect the file:",
-                ShellCommand(f"openssl x509 -in {shlex.quote(str(path))} -noout -subject -dates"),
-            ),
-        ) from error
-    return str(path)

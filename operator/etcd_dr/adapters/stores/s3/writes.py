@@ -19,6 +19,8 @@ from enum import Enum
 from typing import Any
 
 from etcd_dr.adapters.stores import validate_key
+from etcd_dr.adapters.stores.errors import object_exists_error
+from etcd_dr.adapters.stores.probe import probe_key
 from etcd_dr.adapters.stores.s3.bucket import (
     UNSUPPORTED_STATUSES,
     WRITE_ID_KEY,
@@ -38,8 +40,6 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Pause, TokenSource
 from etcd_dr.ports.object_store import StoreEntry
-
-PROBE_FOLDER = ".etcd-dr-probe"
 
 
 class ConditionalWriteSupport(Enum):
@@ -133,12 +133,7 @@ class S3BucketWriter(S3Bucket):
         raise self.already_exists_error(key)
 
     def already_exists_error(self, key: str) -> ObjectExists:
-        return ObjectExists(
-            "the object already exists and was not overwritten",
-            subject=self.url(key),
-            next_step="etcd-dr generates unique object keys, so this conflict is unexpected. Identify the client "
-            "that wrote the object before you continue.",
-        )
+        return object_exists_error(self.url(key))
 
     def prepare_new_object(self) -> tuple[str, S3Parameters]:
         write_id = self._tokens.token()
@@ -172,7 +167,7 @@ class S3BucketWriter(S3Bucket):
         return StoreEntry(key, len(body), stored_at, parameters.get("ObjectLockRetainUntilDate"))
 
     def _probe(self) -> ConditionalWriteSupport:
-        key = f"{self._folder.removesuffix('/')}/{PROBE_FOLDER}/{self._tokens.token()}".lstrip("/")
+        key = probe_key(self._folder, self._tokens)
         versions: list[str | None] = []
         try:
             versions.append(self._put_probe(key, IfNoneMatch="*"))

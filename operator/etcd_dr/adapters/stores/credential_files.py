@@ -1,0 +1,103 @@
+"""Store credentials that are read from files and reloaded when the files change.
+
+The files are checked with stat(2) on each use, so a Secret can be rotated without restarting etcd-dr. Kubernetes
+updates all files of a Secret at once by replacing one symbolic link. If that happens while the files are being read,
+they are read again to avoid mixing old and new credentials.
+
+If a file is missing or invalid at startup, ConfigError is raised. If a file disappears or becomes invalid later, the
+last valid credentials remain in use.
+"""
+
+from __future__ import annotations
+
+import shlex
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from etcd_dr.domain.text import as_utf8
+from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint
+
+T = TypeVar("T")
+_MAX_READ_ATTEMPTS = 3
+_FileVersions = list[tuple[int, ...]]
+
+
+class CredentialFiles(Generic[T]):
+    """A thread-safe cache of the credentials that `load` reads from `paths`.
+
+    `load` must raise ConfigError if the content is invalid. `service` and `variables` appear in error messages.
+    `variables` names the environment variables that can replace the files.
+    """
+
+    def __init__(self, paths: Sequence[Path], load: Callable[[], T], *, service: str, variables: str) -> None:
+        self._paths = paths
+        self._load = load
+        self._mutex = threading.Lock()
+        try:
+            self._versions, self._credentials = self._read_consistently()
+        except (OSError, UnicodeDecodeError) as error:
+            reason = error.strerror if isinstance(error, OSError) else "the file is not UTF-8 text"
+            names = [str(path) for path in paths]
+            raise ConfigError(
+                f"cannot read the {service} credentials: {reason}",
+                subject=", ".join(names),
+                next_step=hint(
+                    "Check that the Secret is mounted and readable:",
+                    ShellCommand(f"ls -lL {shlex.join(names)}"),
+                    f"If you are running outside the pod, set {variables} instead.",
+                ),
+            ) from error
+
+    def current(self) -> T:
+        """Return the latest valid credentials. The same object is returned until a file changes."""
+        with self._mutex:
+            with suppress(OSError, UnicodeDecodeError, ConfigError):
+                if self._stat() != self._versions:
+                    self._versions, self._credentials = self._read_consistently()
+            return self._credentials
+
+    def _stat(self) -> _FileVersions:
+        stats = [path.stat() for path in self._paths]
+        return [(stat.st_dev, stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in stats]
+
+    def _read_consistently(self) -> tuple[_FileVersions, T]:
+        for _ in range(_MAX_READ_ATTEMPTS):
+            versions = self._stat()
+            credentials = self._load()
+            if self._stat() == versions:
+                break
+        return versions, credentials
+
+
+def should_use_files(paths: Sequence[Path], *, has_environment_credentials: bool) -> bool:
+    """Return whether to use the configured credential files.
+
+    The files normally take precedence over environment variables. However, they are ignored if none of them exists and
+    the environment has credentials. This lets users run commands with the operator's configuration outside its pod.
+    """
+    return bool(paths) and (any(path.exists() for path in paths) or not has_environment_credentials)
+
+
+def read_text(path: Path) -> str:
+    """Return the content of a UTF-8 or UTF-16 file, without the byte order mark and surrounding whitespace."""
+    return as_utf8(path.read_bytes()).decode().strip()
+
+
+def read_single_value(path: Path) -> str:
+    value = read_text(path).strip("\"'")
+    if not value or any(character.isspace() for character in value):
+        raise ConfigError(
+            "the credential file must contain a single value without whitespace"
+            if value
+            else "the credential file is empty",
+            subject=str(path),
+            next_step=hint(
+                "The file must contain exactly one value. To check the file size without printing the secret, run:",
+                ShellCommand(f"wc -c {shlex.quote(str(path))}"),
+            ),
+        )
+    return value

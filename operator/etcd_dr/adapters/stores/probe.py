@@ -1,0 +1,42 @@
+"""Tests whether a store enforces create-only writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from etcd_dr.errors import ObjectExists, ObjectLocked, StoreDenied, StoreError
+from etcd_dr.ports.context import TokenSource
+from etcd_dr.ports.object_store import StoreGuarantees
+
+
+def probe_key(prefix: str, tokens: TokenSource) -> str:
+    """Return a unique key that listings omit. It is under `prefix`, because a policy may deny all other prefixes."""
+    return f"{prefix.removesuffix('/')}/.etcd-dr-probe/{tokens.token()}".lstrip("/")
+
+
+def probe_guarantees(
+    key: str, *, create: Callable[[str], object], delete: Callable[[str], object], object_lock: bool, lock_detail: str
+) -> StoreGuarantees:
+    """Create the object `key` twice, delete it, and return the store's capabilities.
+
+    `create` must send a create-only write. A denied write is reported as read-only access, so the caller must first
+    check that the credentials are valid.
+    """
+    try:
+        create(key)
+        create(key)
+    except (ObjectExists, ObjectLocked):
+        is_enforced = True
+        detail = "conditional writes are supported (a second write to the same key was rejected)"
+    except StoreDenied:
+        detail = "conditional writes were not tested because these credentials are not allowed to write the test object"
+        return StoreGuarantees(
+            put_if_absent=False, object_lock=object_lock, detail=f"{detail}; {lock_detail}", can_write=False
+        )
+    else:
+        is_enforced = False
+        detail = "the store ignores conditional writes, so concurrent writers can overwrite each other's objects"
+    with suppress(StoreError):
+        delete(key)
+    return StoreGuarantees(put_if_absent=is_enforced, object_lock=object_lock, detail=f"{detail}; {lock_detail}")
