@@ -7,8 +7,8 @@ refers to the Secret instead of a missing file.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -17,10 +17,32 @@ from etcd_dr.hints import ShellCommand, hint
 
 CHART_SECRETS = "chart_secrets"
 """The key under which the `ChartSecrets` object is stored in pydantic's validation context."""
+CREDENTIAL_ASSIGNMENTS = {
+    "s3": {
+        "credentials_file": "AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...",
+        "access_key_file": "AWS_ACCESS_KEY_ID=...",
+        "secret_key_file": "AWS_SECRET_ACCESS_KEY=...",
+        "session_token_file": "AWS_SESSION_TOKEN=...",
+    },
+    "azure": {
+        "account_key_file": "AZURE_STORAGE_KEY=...",
+        # The quotes are needed because these values contain & or ;.
+        "sas_token_file": "AZURE_STORAGE_SAS_TOKEN='...'",
+        "connection_string_file": "AZURE_STORAGE_CONNECTION_STRING='...'",
+    },
+    "gcs": {"credentials_file": "GOOGLE_APPLICATION_CREDENTIALS=FILE"},
+}
+"""The credential settings of each store type, with the shell assignments that replace them outside the pod."""
+DEFAULT_SECRET_KEYS = {
+    "s3": {"access_key_file": "access-key", "secret_key_file": "secret-key"},
+    "azure": {"account_key_file": "account-key"},
+    "gcs": {"credentials_file": "service-account.json"},
+}
+"""The settings that the chart adds to a store that has a Secret but no credential settings, with the Secret's keys."""
 _CHART_NAME = "etcd-dr"
 _MOUNTED_DIRECTORY = "/etc/etcd-dr/"
+_SHARED_SECRET_DIRECTORY = "/etc/etcd-dr/store/"
 _TLS_KEYS = ("cacert", "cert", "key")
-_CREDENTIAL_KEYS = ("credentials_file", "access_key_file", "secret_key_file", "session_token_file")
 _CREDENTIAL_VARIABLES = (
     "AWS_ACCESS_KEY_ID",
     "AWS_PROFILE",
@@ -31,9 +53,22 @@ _CREDENTIAL_VARIABLES = (
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
 )
 _STORE_VARIABLES = {
-    "endpoint": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"),
-    "region": ("AWS_REGION", "AWS_DEFAULT_REGION"),
+    "s3": {"endpoint": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"), "region": ("AWS_REGION", "AWS_DEFAULT_REGION")},
+    "azure": {"account": ("AZURE_STORAGE_ACCOUNT",)},
 }
+
+
+@dataclass(frozen=True, slots=True)
+class StoreSecret:
+    """The Kubernetes Secret that contains one store's credentials."""
+
+    name: str
+    kind: str
+    """The type of the store, such as `s3`."""
+    settings: tuple[str, ...]
+    """The store's settings that refer to the Secret's files in the pod."""
+    ca_source: str = ""
+    """A description of the Secret or ConfigMap that contains the store's CA bundle, if there is one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +81,8 @@ class ChartSecrets:
     file: str
     store_secret: str = ""
     etcd_source: str = ""
+    stores: Mapping[str, StoreSecret] = field(default_factory=dict, hash=False)
+    """The Secret of each store that has one, by store name."""
 
     def missing_store_credentials(self) -> StoreMisconfigured:
         return StoreMisconfigured(
@@ -96,12 +133,15 @@ def read_chart_values(
     pod_environment = dict(_pod_variables(values))
     for etcd in _sections(config.get("clusters"), "etcd"):
         _drop_mounted_files(etcd, _TLS_KEYS)
-    for s3 in _sections(config.get("stores"), "s3"):
-        _drop_mounted_files(s3, _CREDENTIAL_KEYS)
-        for key, names in _STORE_VARIABLES.items():
+    store_secrets = {}
+    for store_name, kind, settings in _bucket_stores(config):
+        if store_secret := _find_store_secret(values, store_name, kind, settings):
+            store_secrets[store_name] = store_secret
+        _drop_mounted_files(settings, CREDENTIAL_ASSIGNMENTS[kind])
+        for key, names in _STORE_VARIABLES.get(kind, {}).items():
             value = next((pod_environment[name] for name in names if name in pod_environment), None)
             if value is not None and not any(name in environment for name in names):
-                s3.setdefault(key, value)
+                settings.setdefault(key, value)
     if isinstance(trust := config.get("trust"), dict):
         _drop_mounted_files(trust, ("signing_key",))
 
@@ -111,7 +151,40 @@ def read_chart_values(
         etcd_source = f"the Secret {secret}"
     elif host_path := certificates.get("hostPath"):
         etcd_source = f"{host_path} on the control-plane nodes"
-    return config, ChartSecrets(file, _secret_name(_mapping(values.get("storeCredentials"))), etcd_source)
+    return config, ChartSecrets(
+        file, _secret_name(_mapping(values.get("storeCredentials"))), etcd_source, store_secrets
+    )
+
+
+def _bucket_stores(config: Mapping[str, Any]) -> Iterator[tuple[str, str, dict[str, Any]]]:
+    """Yield the name, type and settings of each store that needs credentials."""
+    stores = config.get("stores")
+    for store in stores if isinstance(stores, list) else [stores]:
+        for kind in CREDENTIAL_ASSIGNMENTS:
+            for settings in _sections(store, kind):
+                yield str(_mapping(store).get("name")), kind, settings
+
+
+def _find_store_secret(
+    values: Mapping[str, Any], store_name: str, kind: str, settings: Mapping[str, Any]
+) -> StoreSecret | None:
+    """Return the Secret that a store uses in the pod. The rules match `etcd-dr.storeSecret` in the chart."""
+    credentials = _mapping(values.get("storeCredentials"))
+    entry = _mapping(_mapping(credentials.get("stores")).get(store_name))
+    paths = {key: str(settings[key]) for key in CREDENTIAL_ASSIGNMENTS[kind] if settings.get(key)}
+    name = _secret_name(entry)
+    if any(path.startswith(_SHARED_SECRET_DIRECTORY) for path in paths.values()) or (kind == "s3" and not name):
+        name = _secret_name(credentials)
+    if not name:
+        return None
+
+    ca = _mapping(entry.get("ca"))
+    ca_source = ""
+    if ca_secret := _secret_name(ca):
+        ca_source = f"the Secret {ca_secret}"
+    elif config_map := ca.get("configMapName"):
+        ca_source = f"the ConfigMap {config_map}"
+    return StoreSecret(name, kind, tuple(paths or DEFAULT_SECRET_KEYS[kind]), ca_source)
 
 
 def has_aws_credentials(environment: Mapping[str, str]) -> bool:
@@ -128,7 +201,7 @@ def _sections(entries: object, key: str) -> Iterator[dict[str, Any]]:
             yield entry[key]
 
 
-def _drop_mounted_files(section: dict[str, Any], keys: tuple[str, ...]) -> None:
+def _drop_mounted_files(section: dict[str, Any], keys: Iterable[str]) -> None:
     for key in keys:
         path = section.get(key)
         if isinstance(path, str) and path.startswith(_MOUNTED_DIRECTORY) and not _exists(path):
