@@ -16,6 +16,8 @@ from typing import Any, get_type_hints
 import pytest
 from hypothesis import HealthCheck, settings
 
+from cloud_environment import isolate_environment
+
 pytest_plugins = [
     "costs",
     "left_out",
@@ -50,8 +52,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda _number, _frame: None)
 
-# A client without keys would ask the address at which clouds give them to their machines.
-os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+isolate_environment()
 
 # No test cuts the power, and a process that is killed loses no file that it wrote: nothing is to wait for the disk.
 os.fsync = lambda _: None

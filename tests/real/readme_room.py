@@ -28,6 +28,7 @@ from typing import Self
 import psutil
 import zstandard
 
+from cloud_environment import NO_CLOUD_ACCESS
 from etcd_dr import __version__
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from etcd_dr.adapters.programs import log_tail, start_child
@@ -197,7 +198,7 @@ def control_plane_node(etcd: EtcdBinaries, *, zstd: Path) -> Iterator[Room]:
     ):
         network.run("ip", "address", "add", f"{_ADDRESS}/32", "dev", "lo")
         store.make_bucket("company-backups")
-        room.environment |= {"AWS_ENDPOINT_URL": store.endpoint, "AWS_EC2_METADATA_DISABLED": "true"}
+        room.environment |= {"AWS_ENDPOINT_URL": store.endpoint, **NO_CLOUD_ACCESS}
         _lay_archive(room.file(HOME), etcd)
         _start_etcd(room, etcd)
         yield room

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from cloud_environment import NO_CLOUD_ACCESS
 from etcd_dr import __version__
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.s3_server import S3Server
@@ -35,7 +36,7 @@ class Workstation:
             "LANG": "C.UTF-8",
             "PATH": f"{home / 'bin'}:{etcd.etcd.parent}:{os.environ['PATH']}",
             "AWS_ENDPOINT_URL": store.endpoint,
-            "AWS_EC2_METADATA_DISABLED": "true",
+            **NO_CLOUD_ACCESS,
         }
         # On a busy test machine, a healthy member can miss the default timeout of a few seconds.
         self.add_program("etcd-dr", f'exec {sys.prefix}/bin/etcd-dr --command-timeout=30s "$@"')
