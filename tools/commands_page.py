@@ -38,7 +38,8 @@ etcd-dr snapshot save --store s3://backups/etcd --recipient age1...
   variables in your shell from sending a command to the wrong cluster. Ignored variables are reported on standard error.
 - `--store` accepts the name of a configured store, a directory, or any store URL that etcd-dr prints. The query string
   of an `s3://` URL accepts the settings of `stores[].s3` except `tags`: `?endpoint=https://s3.example&sse=aws:kms`.
-  Access keys are not allowed in the URL. They are read from the standard AWS environment or from files.
+  Likewise, `az://` accepts the settings of `stores[].azure`, and `gs://` accepts the settings of `stores[].gcs`.
+  Credentials are not allowed in the URL. They are read from the provider's standard environment or from files.
 - If a store contains one cluster, `--cluster` is optional. The first cluster in a new store is named `default` unless
   you specify a name.
 - `ETCDCTL_USER` can include the password: `ETCDCTL_USER=name:password`. Every setting in the configuration file also has

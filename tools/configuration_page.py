@@ -46,8 +46,8 @@ refer to Kubernetes objects, because the Kubernetes API may be down during a rec
   `@every 6h` must be a number of minutes that divides evenly into 60, or a number of hours that divides evenly into 24.
 - **Relative paths** are resolved against the directory of the configuration file. If a path exists only relative to the
   working directory, that location is used instead.
-- **Secrets** are never stored in the configuration. Specify the path of a file that contains the secret, or use the S3
-  credential chain.
+- **Secrets** are never stored in the configuration. Specify the path of a file that contains the secret, or use the
+  cloud provider's credential chain.
 - **Environment variables** can override any key. Join the parts of its path with two underscores, and refer to a list
   entry by index or by name (replace `-` and `.` in the name with `_`): `ETCD_DR_LOG__LEVEL=debug`,
   `ETCD_DR_CLUSTERS__PROD__ETCD__CACERT=/pki/ca.crt`. Values are parsed as YAML. Separate list entries with commas, or

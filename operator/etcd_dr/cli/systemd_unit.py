@@ -23,7 +23,9 @@ _UNIT_TEMPLATE = """\
 #   etcd-dr config unit | sudo tee /etc/systemd/system/etcd-dr.service
 #   sudo systemctl daemon-reload; sudo systemctl enable --now etcd-dr; journalctl -fu etcd-dr
 # Put the store's credentials in {environment}, and make that file readable only by root:
-#   AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...
+#   S3:    AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...
+#   Azure: AZURE_STORAGE_CONNECTION_STRING=...
+#   GCS:   GOOGLE_APPLICATION_CREDENTIALS=/etc/etcd-dr/service-account.json
 [Unit]
 Description=etcd-dr operator: verified etcd snapshots and member monitoring
 Wants=network-online.target

@@ -23,6 +23,7 @@ from pydantic import BaseModel, ValidationError
 from etcd_dr.config.fields import CONFIG_DIRECTORY, CorrectableValue, accepted_types
 from etcd_dr.config.model import Config
 from etcd_dr.config.stores import StoreSection, parse_store_url
+from etcd_dr.config.stores.bucket import BucketSection
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.validation_messages import MISSING, NOT_A_MAPPING, UNKNOWN_KEY, describe_validation_errors
 
@@ -46,6 +47,10 @@ _KEY_SYNONYMS = {
     "insecure_skip_tls_verify": "insecure skip_tls_verify",
     "endpoints": "servers hosts urls members",
     "endpoint": "url host server",
+    "azure": "az abs azblob azure_blob",
+    "gcs": "gs gcp google",
+    "container": "bucket container_name",
+    "account": "account_name storage_account",
     "path_style": "s3_force_path_style use_path_style",
     "keep_within": "ttl max_age window days",
     "keep_last": "count max number",
@@ -248,6 +253,8 @@ def _suggest_store(key_prefix: str, text: str) -> str:
         store = parse_store_url(text)
     except ValueError as error:
         return str(error)
-    name = re.sub(r"[^a-z0-9-]", "-", store.s3.bucket) if store.s3 is not None else "backups"
+    name = "backups"
+    if isinstance(store.settings, BucketSection):
+        name = re.sub(r"[^a-z0-9-]", "-", getattr(store.settings, store.settings.name_setting))
     settings = {"prefix": store.prefix, store.kind: store.settings.model_dump(mode="json", exclude_unset=True)}
     return f"use {key_prefix}{_dump_inline({'name': name, **{key: value for key, value in settings.items() if value}})}"

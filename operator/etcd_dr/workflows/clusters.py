@@ -6,7 +6,6 @@ because most commands import it.
 
 from __future__ import annotations
 
-import shlex
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent import futures
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import FORMAT_VERSION, ClusterLayout, is_cluster_name
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
+from etcd_dr.domain.store_providers import delete_object_command
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     EtcdError,
@@ -223,13 +223,12 @@ def load_marker_record(archive: Archive) -> LoadedRecord[ClusterMarker] | None:
         loaded = archive.read(ClusterMarker, archive.layout.marker, limit_bytes=_MAX_MARKER_BYTES)
     except ObjectMissing:
         return None
-    removal = f"rm {shlex.quote(url.removeprefix('file://'))}" if url.startswith("file://") else f"aws s3 rm {url}"
     repair = hint(
         "New snapshots cannot be saved until this record is repaired. Other commands still work. First, check that "
         "the snapshots belong to this cluster:",
         ShellCommand(f"etcd-dr snapshot list --cluster {cluster}"),
         "If the snapshots belong to this cluster, delete the record. Then save a snapshot to recreate the record:",
-        ShellCommand(removal),
+        delete_object_command(url),
         ShellCommand(f"etcd-dr snapshot save --cluster {cluster}"),
     )
     try:

@@ -18,7 +18,7 @@ OFFSITE = StoreSection.model_validate({"name": "offsite", "s3": {"bucket": "back
 SETTINGS = {"endpoint": "https://s3.example:9000", "region": "eu-1", "path_style": True, "ca_file": "/pki/ca.crt"}
 KMS = {"sse": "aws:kms", "sse_kms_key_id": "arn:aws:kms:eu-1:1:key/2", "part_size_bytes": 5 << 20}
 NONSENSE = [
-    *("", "http://example.com/bucket", "gs://backups", "/back\0ups", "~nobody-of-this-name/backups"),
+    *("", "http://example.com/bucket", "swift://backups", "/back\0ups", "~nobody-of-this-name/backups"),
     *("s3://", "s3:///prefix", "s3://AB", "s3://[", "s3://backups#fragment", "s3://backups/a/../b"),
     *("s3://key:hunter2@backups", "s3://backups?part_size_bytes=8M", "s3://backups?endpoint"),
     *("s3://backups?endpoint=nonsense", "file://host/backups", "file:backups?x=1://", "file:///backups?x=1"),

@@ -44,6 +44,7 @@ __all__ = [
 COMMAND_LINE_STORE_NAME = "command-line"
 """The name of a store that is specified by a path or URL instead of in the configuration file."""
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):")
+_BUCKET_URL = re.compile(r"s3:|az://|gs://", re.IGNORECASE)
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/.*)?")
 _VARIABLE = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})")
 
@@ -76,7 +77,7 @@ class StoreSection(Section):
     @model_validator(mode="after")
     def _require_one_type(self) -> Self:
         if sum(getattr(self, kind) is not None for kind in self.kinds()) != 1:
-            raise ValueError(f"specify exactly one of {' and '.join(self.kinds())}")
+            raise ValueError(f"specify exactly one of {', '.join(self.kinds())}")
         return self
 
     @property
@@ -161,7 +162,7 @@ def resolve_store(text: str, *, configured_stores: Sequence[StoreSection] = ()) 
     if not location or "\0" in text:
         raise ValueError("the store name or URL is empty or invalid")
     scheme = _SCHEME.match(location)
-    if scheme is None or (is_directory(location) and scheme[1].lower() != "s3"):
+    if scheme is None or (is_directory(location) and not _BUCKET_URL.match(location)):
         return _resolve_path(text, location, configured_stores=configured_stores)
     kind = scheme[1].lower()
     rest = location[scheme.end() :]
@@ -237,8 +238,8 @@ def _resolve_path(text: str, location: str, *, configured_stores: Sequence[Store
         ambiguity=f"the store is ambiguous: the directory ./{location} does not exist, and the name could also refer "
         "to "
         f"the bucket s3://{location}",
-        next_step=f"To use the bucket, specify s3://{location}. To use the directory, create it and specify "
-        f"./{location}.",
+        next_step=f"To use the bucket, specify s3://{location} (az:// for Azure, gs:// for Google Cloud). "
+        f"To use the directory, create it and specify ./{location}.",
     )
 
 

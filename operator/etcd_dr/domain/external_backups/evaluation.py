@@ -44,7 +44,8 @@ _NEXT_STEPS = {
     ),
     "NOT READ": "",
     "NO ACCESS": (
-        "Grant etcd-dr permission to read these files. Check the file owner and mode, or s3:GetObject for a bucket."
+        "Grant etcd-dr permission to read these files. Check the file owner and mode, or the bucket's read "
+        "permission (s3:GetObject on S3)."
     ),
 }
 _FAULTS_WITH_DETAILS = ("EMPTY", "DAMAGED", "NO DATABASE", "NOT READ")

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from etcd_dr.domain.retention.undelete import UndeletePlan, plan_undelete
 from etcd_dr.domain.snapshots.hidden import HiddenObject
+from etcd_dr.domain.store_providers import manual_undelete_hint
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import BucketStore
@@ -23,13 +24,18 @@ def prepare_undelete(archive: Archive) -> UndeletePlan | None:
     Raises StoreError if the object versions cannot be listed.
     """
     bucket = archive.store
+    url = bucket.url(archive.layout.root)
+    if next_step := manual_undelete_hint(url):
+        raise StoreError(
+            "cannot check for deleted snapshots: this command supports only S3 stores", subject=url, next_step=next_step
+        )
     if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
         return None
     catalog = read_catalog(archive)
     if (failure := catalog.hidden_check_failure) is not None:
         raise _ERROR_TYPES.get(failure.error_code, StoreError)(
             f"cannot list object versions: {failure.reason}",
-            subject=archive.store.url(archive.layout.root),
+            subject=url,
             next_step=failure.next_step,
         )
     hidden_objects = list(bucket.list_hidden(archive.layout.root))
