@@ -21,7 +21,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib.resources import files
-from itertools import groupby
+from itertools import combinations, groupby
 from pathlib import Path
 from typing import Any, get_args, get_origin
 
@@ -33,8 +33,9 @@ from etcd_dr.config.cluster import CRON_ALIASES, ClusterSection, TripwireSection
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection
 from etcd_dr.config.durations import parse_duration
 from etcd_dr.config.fields import Section
+from etcd_dr.config.helm_values import CREDENTIAL_ASSIGNMENTS, DEFAULT_SECRET_KEYS
 from etcd_dr.config.model import Config, LeaseSection, NotificationSection, PageSection
-from etcd_dr.config.stores import S3Section, StoreSection
+from etcd_dr.config.stores import AzureSection, S3Section, StoreSection
 from tools.chart_schema import FOREIGN_VALUE_NAMES, find_section_type, sections_with_defaults
 
 CHECKS = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr" / "files" / "checks.yaml"
@@ -421,6 +422,10 @@ _CONSTRAINTS: dict[type[Section], list[dict[str, Any]]] = {
             "has both credentials_file and access_key_file; specify only one of them",
         ),
     ],
+    AzureSection: [
+        _when({first: _SET}, {second: _UNSET}, f"has both {first} and {second}; specify only one of them")
+        for first, second in combinations(CREDENTIAL_ASSIGNMENTS["azure"], 2)
+    ],
     NotificationSection: [
         _when({"url": _SET}, {"url_file": _UNSET}, "has both url and url_file; specify only one of them"),
         _when(
@@ -471,6 +476,11 @@ _CONSTRAINTS: dict[type[Section], list[dict[str, Any]]] = {
         for name in ("kubeadm", "node_files")
     ]
     + [
+        _when(
+            {"copies": _SET},
+            {"watch": _UNSET},
+            "has both copies and watch, but external backups cannot be copied to other stores; specify only one of them",
+        ),
         _when(
             {"changes.enabled": "^true$"},
             {"watch": _UNSET},
@@ -546,6 +556,8 @@ def checks_text() -> str:
     checks = {
         "sections": dict(sections_with_defaults(values)),
         "other_names": FOREIGN_VALUE_NAMES,
+        "credential_assignments": CREDENTIAL_ASSIGNMENTS,
+        "default_secret_keys": DEFAULT_SECRET_KEYS,
         "kinds": {name: _serialize_format(value_format) for name, value_format in formats.items()},
         "config": _rules(Config, formats),
         "gaps": _gaps(),

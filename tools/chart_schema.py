@@ -73,6 +73,15 @@ _MONITOR = _section(
     metricRelabelings=_LIST,
     honorLabels=_BOOL,
 )
+_STORE_CA = _section(
+    secretName=_STRING,
+    existingSecret=_STRING,
+    configMapName=_STRING,
+    key={"type": "string", "pattern": "^[-._a-zA-Z0-9]+$"},
+)
+# Helm removes a null value only if values.yaml has a default for it.
+_NULLABLE = {"type": ["object", "null"]}
+_STORE_ENTRY = _section(secretName=_STRING, existingSecret=_STRING, ca=_STORE_CA | _NULLABLE) | _NULLABLE
 VALUES = _section(
     image=_section(
         registry=_STRING,
@@ -89,7 +98,9 @@ VALUES = _section(
     etcdCertificates=_section(
         secretName=_STRING, existingSecret=_STRING, hostPath={"type": "string", "pattern": "^(/.*)?$"}
     ),
-    storeCredentials=_section(secretName=_STRING, existingSecret=_STRING),
+    storeCredentials=_section(
+        secretName=_STRING, existingSecret=_STRING, stores={"type": "object", "additionalProperties": _STORE_ENTRY}
+    ),
     signing=_section(
         create=_BOOL, secretName=_STRING, existingSecret=_STRING, nodes={"type": "array", "items": {"type": "string"}}
     ),

@@ -52,12 +52,18 @@ etcdCertificates:
   # Secret. Only root can read the keys (mode 0600), so the pod then runs as UID 0 with all capabilities dropped.
   hostPath: ""
 
-# Credentials for the store, mounted at /etc/etcd-dr/store. To use a cloud identity (IRSA, workload identity) instead,
-# leave this empty and set serviceAccount.annotations.
+# Credentials for the stores. Secrets are mounted as files, so rotated credentials are reloaded. To use a cloud identity
+# (IRSA, workload identity) instead, leave this empty and set serviceAccount.annotations.
 storeCredentials:
-  # Name of a Secret with the keys access-key and secret-key (alias: existingSecret). If the Secret has different keys,
-  # specify their file paths in config.
+  # Name of a Secret with the keys access-key and secret-key (alias: existingSecret), mounted at /etc/etcd-dr/store. It
+  # applies to every S3 store that has no Secret of its own. If the Secret has different keys, specify their file paths
+  # in config.
   secretName: ""
+  # Secret and private CA of each store, by store name, such as {offsite: {secretName: etcd-dr-offsite, ca:
+  # {configMapName: company-ca}}}. The Secret is mounted at /etc/etcd-dr/credentials/STORE. Its keys are access-key and
+  # secret-key for S3, account-key for Azure, and service-account.json for GCS. To use other keys, such as a SAS token,
+  # specify their file paths in config. `ca` takes configMapName or secretName, and key (default: ca.crt).
+  stores: {}
 
 # Key for signing snapshots, mounted at /etc/etcd-dr/signing. Signatures distinguish your snapshots from forged ones
 # (see docs/how-to/sign-snapshots.md). Signatures are enforced only after you add the public key to config.trust.signers.
@@ -87,7 +93,7 @@ talos:
 env: []
 # Secrets and ConfigMaps to load environment variables from, such as [{secretRef: {name: aws}}].
 envFrom: []
-# Additional volumes, for example for the store's private CA certificate.
+# Additional volumes, for example for a directory store.
 extraVolumes: []
 # Additional volume mounts for the operator container.
 extraVolumeMounts: []
@@ -167,7 +173,8 @@ serviceAccount:
   create: true
   # Name of the service account. Defaults to the full name of the release.
   name: ""
-  # Annotations for the service account, such as eks.amazonaws.com/role-arn for cloud permissions.
+  # Annotations for the service account, such as eks.amazonaws.com/role-arn, azure.workload.identity/client-id or
+  # iam.gke.io/gcp-service-account for cloud permissions. For Azure, the chart also adds the required pod label.
   annotations: {}
 
 # Number of replicas. `auto` means two, or one if `config.kubernetes` is not set or the recovery volume is
@@ -215,7 +222,8 @@ fixedUser: true
 podSecurityContext: {}
 # Overrides for the default container security context. Set a field to null to remove it.
 securityContext: {}
-# Use the host network. Enable this only if etcd's client port is unreachable from the pod network.
+# Use the host network. Enable this only if etcd's client port is unreachable from the pod network. GKE's workload
+# identity does not apply to pods on the host network.
 hostNetwork: false
 
 # Resources of the operator container and the `helm test` pod. A snapshot uses at most 200 MB of memory plus reclaimable
@@ -269,7 +277,8 @@ networkPolicy:
   # NetworkPolicyPeers that can access the status page port. If empty, all sources are allowed. The page still requires
   # authentication.
   pageFrom: []
-  # Egress rules (NetworkPolicyEgressRule). If empty, egress is not restricted, because the store can be at any address.
+  # Egress rules (NetworkPolicyEgressRule). If empty, egress is not restricted, because a store can be at any address.
+  # Rules must allow every store, including copies, and the token endpoints of their credentials.
   egress: []
 
 # Prometheus operator resources, all disabled by default. If Helm detects that the cluster lacks the

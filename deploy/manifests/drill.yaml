@@ -1,6 +1,7 @@
 # Runs a weekly drill that downloads and restores the newest verified snapshot. Only this pod needs the age identity:
 #   kubectl -n kube-system create secret generic etcd-dr-identity --from-file=key=etcd-dr.key
 # Set your image, namespace and cluster. The ConfigMap and the store's Secret are shared with the operator.
+# If each store has its own Secret, replace store-credentials with the store-* volumes and mounts of the operator's pod.
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: etcd-dr-drill, namespace: kube-system}

@@ -338,7 +338,7 @@ REFUSED = [
     ({"config.page": {"token_file": "/etc/etcd-dr/page/token"}}, "set page.secretName"),
     ({f"{STORE}.s3.endpoint": "minio:9000"}, f'{STORE}.s3.endpoint "minio:9000" is not a valid server URL'),
     ({f"{STORE}.s3.access_key_file": None}, f"{STORE}.s3 has secret_key_file without access_key_file"),
-    ({f"{STORE}.s3": None}, f"{STORE} has neither s3 nor directory; specify exactly one"),
+    ({f"{STORE}.s3": None}, f"{STORE} is incomplete; specify exactly one of s3, azure, gcs or directory"),
     ({f"{STORE}.directory": {"path": "/backups"}}, f"{STORE} has s3 and directory"),
     ({f"{STORE}.prefix": "a//b"}, f'{STORE}.prefix "a//b" is not a valid store prefix'),
     ({f"{STORE}.s3.object_lock_mode": "GOVERNANCE"}, f"{STORE}.s3 has object_lock_mode without object_lock_for"),

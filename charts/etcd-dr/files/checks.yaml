@@ -14,6 +14,8 @@ sections:
     hostPath: ''
   storeCredentials:
     secretName: ''
+    stores: {}
+  storeCredentials.stores: {}
   signing:
     create: false
     secretName: ''
@@ -223,6 +225,26 @@ other_names:
   updateStrategy: strategy
   volumeMounts: extraVolumeMounts
   volumes: extraVolumes
+credential_assignments:
+  s3:
+    credentials_file: AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...
+    access_key_file: AWS_ACCESS_KEY_ID=...
+    secret_key_file: AWS_SECRET_ACCESS_KEY=...
+    session_token_file: AWS_SESSION_TOKEN=...
+  azure:
+    account_key_file: AZURE_STORAGE_KEY=...
+    sas_token_file: AZURE_STORAGE_SAS_TOKEN='...'
+    connection_string_file: AZURE_STORAGE_CONNECTION_STRING='...'
+  gcs:
+    credentials_file: GOOGLE_APPLICATION_CREDENTIALS=FILE
+default_secret_keys:
+  s3:
+    access_key_file: access-key
+    secret_key_file: secret-key
+  azure:
+    account_key_file: account-key
+  gcs:
+    credentials_file: service-account.json
 kinds:
   bucket:
     pattern: ^(?:[A-Za-z0-9_-]*:)?[A-Za-z0-9._-]+$|^arn:[A-Za-z0-9_.:/-]+$
@@ -332,6 +354,10 @@ config:
       config_file: file
       request_timeout: positive_duration
       reboot_timeout: positive_duration
+    copies:
+      retention:
+        keep_within: long_duration
+        time_zone: time_zone
     watch:
       drill: cron
       interval: positive_duration
@@ -429,6 +455,11 @@ config:
         control_plane: .
       mistake: has companions.node_files; configure the nodes in control_plane
     - when:
+        copies: .
+      then:
+        watch: ^$
+      mistake: has both copies and watch, but external backups cannot be copied to other stores; specify only one of them
+    - when:
         changes.enabled: ^true$
       then:
         watch: ^$
@@ -484,11 +515,39 @@ config:
         then:
           access_key_file: ^$
         mistake: has both credentials_file and access_key_file; specify only one of them
+    azure:
+      ca_file: file
+      account_key_file: file
+      sas_token_file: file
+      connection_string_file: file
+      call_timeout: positive_duration
+      ties:
+      - when:
+          account_key_file: .
+        then:
+          sas_token_file: ^$
+        mistake: has both account_key_file and sas_token_file; specify only one of them
+      - when:
+          account_key_file: .
+        then:
+          connection_string_file: ^$
+        mistake: has both account_key_file and connection_string_file; specify only one of them
+      - when:
+          sas_token_file: .
+        then:
+          connection_string_file: ^$
+        mistake: has both sas_token_file and connection_string_file; specify only one of them
+    gcs:
+      ca_file: file
+      credentials_file: file
+      call_timeout: positive_duration
     directory:
       path: file
     ties:
     - one:
       - s3
+      - azure
+      - gcs
       - directory
   encryption:
     recipients: recipient

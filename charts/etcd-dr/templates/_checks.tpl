@@ -18,6 +18,7 @@ Settings that an ETCD_DR_… variable overrides, and the contents of Secrets, ar
 {{- include "etcd-dr.validateField" (dict "value" $config "rules" $checks.config "field" "config" "context" $context) }}
 {{- include "etcd-dr.validateClusters" $config }}
 {{- range $i, $cluster := $config.clusters }}
+{{- include "etcd-dr.validateCopies" (dict "cluster" . "field" (printf "config.clusters[%d]" $i) "config" $config) }}
 {{- include "etcd-dr.validateAgainstSchedule" (dict "cluster" . "field" (printf "config.clusters[%d]" $i) "context" $context) }}
 {{- end }}
 {{- if not (contains " ETCD_DR_ENCRYPTION__" $variables) }}
@@ -35,6 +36,7 @@ Validates the values outside `config`, including value names from other charts a
 - {{ $name }} is not supported by this chart; use {{ $replacement }}
 {{ end }}
 {{- end }}
+{{- include "etcd-dr.validateStoreCredentials" . }}
 {{- if and $values.signing.create (not (include "etcd-dr.secret" $values.signing)) (not (include "etcd-dr.hasClusterAccess" .)) }}
 {{- $name := include "etcd-dr.signingSecret" . }}
 - signing.create requires Helm to have access to the cluster, or every render would generate a new key; create the Secret with these commands, and set signing.secretName: {{ $name }}
@@ -90,6 +92,36 @@ Validates the values outside `config`, including value names from other charts a
 {{- if not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" (include "etcd-dr.fullname" .)) }}
 - {{ ternary "fullnameOverride" "nameOverride" (not (empty $values.fullnameOverride)) }} results in the invalid Kubernetes name {{ include "etcd-dr.fullname" . | quote }}; use only a-z, 0-9 and '-', and start with a letter
 {{ end }}
+{{- end }}
+
+{{- /* Rejects credentials that no store would use. */}}
+{{- define "etcd-dr.validateStoreCredentials" -}}
+{{- $stores := dict }}
+{{- range (include "etcd-dr.config" . | fromYaml).stores }}{{ $_ := set $stores .name . }}{{ end }}
+{{- range $name, $settings := .Values.storeCredentials.stores }}
+{{- $field := printf "storeCredentials.stores.%s" $name }}
+{{- $entry := include "etcd-dr.storeEntry" (list $.Values $name) | fromYaml }}
+{{- if kindIs "invalid" $settings }}
+{{- /* A null entry removes one from an earlier values file. */}}
+{{- else if not (hasKey $stores $name) }}
+- {{ $field }} refers to a store that is not defined in config.stores; add it there{{ with keys $stores | sortAlpha }}, or use {{ join " or " . }}{{ end }}
+{{ else if (get $stores $name).directory }}
+- {{ $field }} refers to a directory, which needs no credentials; remove the entry, and mount the directory with extraVolumes and extraVolumeMounts
+{{ else if and $settings.ca (eq (empty $entry.caSecret) (empty $entry.caConfigMap)) }}
+- {{ $field }}.ca requires one source for the CA bundle; specify either secretName or configMapName
+{{ else if and $entry.secret (contains "/etc/etcd-dr/store/" (include "etcd-dr.credentialFiles" (list $ (get $stores $name)))) }}
+- {{ $field }}.secretName has no effect, because the store reads its credentials from /etc/etcd-dr/store; in config.stores, remove those paths or change their directory to /etc/etcd-dr/credentials/{{ $name }}
+{{ end }}
+{{- end }}
+{{- with $shared := include "etcd-dr.secret" .Values.storeCredentials }}
+{{- $isUsed := contains "/etc/etcd-dr/store" (toJson $.Values) }}
+{{- range $stores }}{{ if .s3 }}{{ $isUsed = true }}{{ end }}{{ end }}
+{{- range $name, $store := $stores }}
+{{- if and (not $isUsed) (or .azure .gcs) (not (include "etcd-dr.credentialFiles" (list $ .) | fromYaml)) }}
+- storeCredentials.secretName applies only to S3 stores; to use the Secret for store {{ quote $name }}, set storeCredentials.stores.{{ $name }}.secretName: {{ $shared }} instead
+{{ end }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- /* Converts a Kubernetes quantity such as 8Gi to bytes. Returns 0 for an unsupported format. */}}
@@ -208,7 +240,7 @@ false. The arguments are the mapping and the path.
 {{- end }}
 {{- if .constraint.one }}
 {{- if ne (len $present) 1 }}
-- {{ .field }} has {{ join " and " $present | default (printf "neither %s" (join " nor " .constraint.one)) }}; specify exactly one of {{ join " and " .constraint.one }}
+- {{ .field }} {{ with $present }}has {{ join " and " . }}{{ else }}is incomplete{{ end }}; specify exactly one of {{ initial .constraint.one | join ", " }} or {{ last .constraint.one }}
 {{ end }}
 {{- else if and $present $missing (or .constraint.together (has (first .constraint.needs) $present)) }}
 - {{ .field }} has {{ first $present }} without {{ first $missing }}; specify {{ ternary "both or neither" (printf "%s as well" (first $missing)) (hasKey .constraint "together") }}
@@ -298,11 +330,15 @@ operator checks the others.
 {{- if and (gt $jitter 0.0) (ge $jitter $gap) }}
 - {{ .field }}.schedule.jitter {{ quote $schedule.jitter }} must be shorter than the time between two runs of {{ quote $schedule.cron }}, or runs could start out of order; use a shorter jitter, such as 1m
 {{ end }}
-{{- $within := (default dict .cluster.retention).keep_within }}
-{{- $retention := include "etcd-dr.seconds" (list $within .context.seconds) | float64 }}
+{{- $policies := dict .field .cluster.retention }}
+{{- range $i, $copy := .cluster.copies }}{{ $_ := set $policies (printf "%s.copies[%d]" $.field $i) .retention }}{{ end }}
+{{- range $field, $policy := $policies }}
+{{- $within := (default dict $policy).keep_within }}
+{{- $retention := include "etcd-dr.seconds" (list $within $.context.seconds) | float64 }}
 {{- if and (gt $retention 0.0) (lt $retention $gap) }}
-- {{ .field }}.retention.keep_within {{ quote $within }} is shorter than the time between two runs of {{ quote $schedule.cron }}, so only the newest snapshot would be kept; use a longer duration, such as 7d
+- {{ $field }}.retention.keep_within {{ quote $within }} is shorter than the time between two runs of {{ quote $schedule.cron }}, so only the newest snapshot would be kept; use a longer duration, such as 7d
 {{ end }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -332,6 +368,15 @@ Files that only a recovery reads are also allowed, because the recovery may run 
 {{- else if hasPrefix "/etc/etcd-dr/store/" $path }}
 {{- $isMounted = include "etcd-dr.secret" $values.storeCredentials }}
 {{- $hint = "set storeCredentials.secretName to the Secret that contains it" }}
+{{- else if regexMatch "^/etc/etcd-dr/credentials/[^/]+/[^/]+$" $path }}
+{{- $store := dir $path | base }}
+{{- $isMounted = (include "etcd-dr.storeEntry" (list $values $store) | fromYaml).secret }}
+{{- $hint = printf "set storeCredentials.stores.%s.secretName to the Secret that contains it" $store }}
+{{- else if regexMatch "^/etc/etcd-dr/ca/[^/]+/[^/]+$" $path }}
+{{- $store := dir $path | base }}
+{{- $entry := include "etcd-dr.storeEntry" (list $values $store) | fromYaml }}
+{{- $isMounted = and (or $entry.caSecret $entry.caConfigMap) (eq $entry.caKey (base $path)) }}
+{{- $hint = printf "set storeCredentials.stores.%s.ca: {configMapName: NAME, key: %s}" $store (base $path) }}
 {{- else if hasPrefix "/etc/etcd-dr/signing/" $path }}
 {{- $isMounted = or $values.signing.create (include "etcd-dr.secret" $values.signing) }}
 {{- $hint = "set signing.create: true, or set signing.secretName to the Secret that contains it" }}
@@ -395,6 +440,34 @@ Files that only a recovery reads are also allowed, because the recovery may run 
 {{- if not (or .etcd $externalStore (kindIs "map" .talos) $isInPods) }}
 - {{ $field }} does not specify how to connect to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux
 {{ end }}
+{{- end }}
+{{- end }}
+
+{{- /* Requires each copy of a cluster to be a defined store in a location that the cluster does not already use. */}}
+{{- define "etcd-dr.validateCopies" -}}
+{{- $main := toString .cluster.store }}
+{{- $locations := dict }}
+{{- range .config.stores }}
+{{- $address := pick (or .s3 .azure .gcs .directory dict) "bucket" "container" "account" "endpoint" "connection_string_file" "path" }}
+{{- $_ := set $locations .name (list (include "etcd-dr.bucketKind" .) $address (trimAll "/" (default "" .prefix)) | toJson) }}
+{{- end }}
+{{- $used := list $main }}
+{{- range $i, $copy := .cluster.copies }}
+{{- $subject := printf "%s.copies[%d].store %q" $.field $i .store }}
+{{- if eq .store $main }}
+- {{ $subject }} is the cluster's main store; specify another store for the copy
+{{ else if has .store $used }}
+- {{ $subject }} is a duplicate; list each store only once
+{{ else if hasKey $locations .store }}
+{{- range $used }}
+{{- if eq (get $locations .) (get $locations $copy.store) }}
+- {{ $subject }} has the same location as store {{ quote . }}; specify another bucket, directory or prefix for the copy
+{{ end }}
+{{- end }}
+{{- else if hasKey $.config "stores" }}
+- {{ $subject }} is not defined in config.stores; add it there{{ with without (keys $locations | sortAlpha) $main }}, or use {{ join " or " . }}{{ end }}
+{{ end }}
+{{- $used = append $used .store }}
 {{- end }}
 {{- end }}
 

@@ -162,6 +162,10 @@ mount directory, its defaults are not added, because the user may have different
 {{- range $key := list "clusters" "stores" "notifications" }}
 {{- if kindIs "map" (get $config $key) }}{{ $_ := set $config $key (list (get $config $key)) }}{{ end }}
 {{- end }}
+{{- range $config.clusters }}
+{{- if kindIs "map" .copies }}{{ $_ := set . "copies" (list .copies) }}{{ end }}
+{{- end }}
+{{- range $config.stores }}{{ include "etcd-dr.addStoreFiles" (list $ .) }}{{ end }}
 {{- $valuesJson := toJson .Values }}
 {{- $certificates := .Values.etcdCertificates }}
 {{- if not (or (contains "/etc/etcd-dr/pki" $valuesJson) (and (empty (include "etcd-dr.secret" $certificates)) (empty $certificates.hostPath))) }}

@@ -2,11 +2,12 @@
 {{- define "etcd-dr.storeUrl" -}}
 {{- $prefix := trimAll "/" (default "" .prefix) }}
 {{- $url := "" }}
-{{- with .s3 }}
-{{- $url = printf "s3://%s" .bucket }}
+{{- $scheme := get (dict "s3" "s3" "azure" "az" "gcs" "gs") (include "etcd-dr.bucketKind" .) }}
+{{- with or .s3 .azure .gcs }}
+{{- $url = printf "%s://%s" $scheme (or .bucket .container) }}
 {{- range splitList "/" $prefix | compact }}{{ $url = printf "%s/%s" $url (urlquery . | replace "+" "%20") }}{{ end }}
 {{- $query := list }}
-{{- range $key, $value := pick . "endpoint" "region" "path_style" }}
+{{- range $key, $value := pick . "account" "endpoint" "region" "path_style" }}
 {{- if not (kindIs "invalid" $value) }}{{ $query = append $query (printf "%s=%v" $key $value) }}{{ end }}
 {{- end }}
 {{- with $query }}{{ $url = printf "%s?%s" $url (join "&" .) }}{{ end }}
@@ -28,16 +29,18 @@ on any machine that can reach the cluster
 {{- end }}
 {{- end }}
 
-{{- /* The command that restores one cluster. The arguments are the configuration and the cluster. */}}
+{{- /* The command that restores one cluster. The arguments are the chart's context and the cluster. */}}
 {{- define "etcd-dr.restoreCommand" -}}
-{{- $config := first . }}
+{{- $root := first . }}
+{{- $config := include "etcd-dr.config" $root | fromYaml }}
 {{- $cluster := last . }}
 {{- $statefulSet := include "etcd-dr.valueAt" (list $cluster "control_plane.pods.statefulset") }}
 {{- $words := list "etcd-dr restore" }}
+{{- $hasOverrides := contains "ETCD_DR_STORES__" (include "etcd-dr.credentialCommands" $root) }}
 {{- range $config.stores }}
 {{- if eq .name (default "" $cluster.store) }}
-{{- /* These settings also apply to what a restore reads and writes, so take them from the values. */}}
-{{- if or $cluster.watch (dig "ca_file" "" (default dict .s3)) (dig "sse" "" (default dict .s3)) (dig "object_lock_mode" "" (default dict .s3)) }}
+{{- /* A URL selects a single store, and variables that override a configured store do not apply to it. */}}
+{{- if or $cluster.watch $cluster.copies $hasOverrides (include "etcd-dr.storeNeedsValues" (list $root .)) }}
 {{- $words = append $words "--config values.yaml" }}
 {{- else }}
 {{- $words = append $words (printf "--store %s" (include "etcd-dr.storeUrl" .)) }}
@@ -56,4 +59,51 @@ on any machine that can reach the cluster
 {{- end }}
 {{- $words = append $words (ternary "--identity etcd-dr.key" "--no-encryption" (dig "encryption" "enabled" true $config)) }}
 {{- join " " $words }}
+{{- end }}
+
+{{- /*
+Returns "true" if a store has settings that a restore needs but that its URL does not include. The arguments are the
+chart's context and the store.
+*/}}
+{{- define "etcd-dr.storeNeedsValues" -}}
+{{- $store := last . }}
+{{- if $store.s3 }}
+{{- if or $store.s3.ca_file $store.s3.sse $store.s3.object_lock_mode }}true{{ end }}
+{{- else if or $store.azure $store.gcs }}
+{{- $settings := or $store.azure $store.gcs }}
+{{- $others := omit $settings "bucket" "container" "account" "endpoint" }}
+{{- range $setting, $_ := include "etcd-dr.credentialFiles" . | fromYaml }}{{ $others = omit $others $setting }}{{ end }}
+{{- $lacksAccount := and $store.azure (not (or $settings.account $settings.connection_string_file)) }}
+{{- if or $others $lacksAccount }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{- /* The commands that supply the credentials and CA bundles of all stores outside the cluster, as a YAML list. */}}
+{{- define "etcd-dr.credentialCommands" -}}
+{{- $checks := .Files.Get "files/checks.yaml" | fromYaml }}
+{{- $stores := (include "etcd-dr.config" . | fromYaml).stores }}
+{{- $logins := dict "s3" "export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=..." "azure" "az login" "gcs" "gcloud auth application-default login" }}
+{{- $commands := list }}
+{{- range $store := $stores }}
+{{- with $kind := include "etcd-dr.bucketKind" $store }}
+{{- $override := printf "ETCD_DR_STORES__%s__%s" (replace "-" "_" $store.name) $kind | upper }}
+{{- /* A variable such as AWS_ACCESS_KEY_ID applies to every store of that type, so it cannot replace two Secrets. */}}
+{{- $secrets := list }}
+{{- range $stores }}{{ if get . $kind }}{{ $secrets = append $secrets (include "etcd-dr.storeSecret" (list $ .)) }}{{ end }}{{ end }}
+{{- $assignments := list }}
+{{- range $setting, $_ := include "etcd-dr.credentialFiles" (list $ $store) | fromYaml }}
+{{- if gt (uniq $secrets | len) 1 }}
+{{- $assignments = append $assignments (printf "%s__%s=FILE" $override (upper $setting)) }}
+{{- else }}
+{{- $assignments = append $assignments (index $checks.credential_assignments $kind $setting) }}
+{{- end }}
+{{- end }}
+{{- $commands = append $commands (ternary (get $logins $kind) (printf "export %s" (join " " $assignments)) (empty $assignments)) }}
+{{- $entry := include "etcd-dr.storeEntry" (list $.Values $store.name) | fromYaml }}
+{{- if or $entry.caSecret $entry.caConfigMap }}
+{{- $commands = append $commands (printf "export %s__CA_FILE=FILE" $override) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- uniq $commands | toYaml }}
 {{- end }}

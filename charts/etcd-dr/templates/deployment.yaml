@@ -7,6 +7,12 @@
 {{- $signing := include "etcd-dr.signingSecret" . }}
 {{- $affinity := include "etcd-dr.operatorAffinity" . | fromYaml }}
 {{- $needsOwnNode := (default dict $affinity.podAntiAffinity).requiredDuringSchedulingIgnoredDuringExecution }}
+{{- $storeVolumes := include "etcd-dr.storeVolumes" . | fromYamlArray }}
+{{- $podLabels := merge (dict "app.kubernetes.io/component" "operator") .Values.podLabels }}
+{{- if include "etcd-dr.usesWorkloadIdentity" (list . "azure") }}
+{{- /* Azure's webhook injects the token only into pods that have this label. */}}
+{{- $podLabels = merge $podLabels (dict "azure.workload.identity/use" "true") }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -36,7 +42,7 @@ spec:
     matchLabels: {{- include "etcd-dr.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "etcd-dr.labelsWith" (list . (merge (dict "app.kubernetes.io/component" "operator") .Values.podLabels)) | nindent 8 }}
+      labels: {{- include "etcd-dr.labelsWith" (list . $podLabels) | nindent 8 }}
       annotations:
         # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: {{ include "etcd-dr.config" . | sha256sum }}
@@ -154,6 +160,9 @@ spec:
             {{- if include "etcd-dr.secret" .Values.storeCredentials }}
             - {name: store-credentials, mountPath: /etc/etcd-dr/store, readOnly: true}
             {{- end }}
+            {{- range $storeVolumes }}
+            - {name: {{ .name }}, mountPath: {{ .mountPath }}, readOnly: true}
+            {{- end }}
             {{- if $signing }}
             {{- /* If each node has its own key, mount only the key of the pod's node. */}}
             - {name: signing, mountPath: /etc/etcd-dr/signing, readOnly: true{{ if .Values.signing.nodes }}, subPathExpr: $(NODE_NAME){{ end }}}
@@ -196,6 +205,10 @@ spec:
         {{- with include "etcd-dr.secret" .Values.storeCredentials }}
         - name: store-credentials
           secret: {secretName: {{ . }}, defaultMode: 0440}
+        {{- end }}
+        {{- range $storeVolumes }}
+        - name: {{ .name }}
+          {{- toYaml .source | nindent 10 }}
         {{- end }}
         {{- if $signing }}
         - name: signing

@@ -41,7 +41,7 @@ DEFAULT_SECRET_KEYS = {
 """The settings that the chart adds to a store that has a Secret but no credential settings, with the Secret's keys."""
 _CHART_NAME = "etcd-dr"
 _MOUNTED_DIRECTORY = "/etc/etcd-dr/"
-_SHARED_SECRET_DIRECTORY = "/etc/etcd-dr/store/"
+_SHARED_MOUNT_DIRECTORY = "/etc/etcd-dr/store/"
 _TLS_KEYS = ("cacert", "cert", "key")
 _CREDENTIAL_VARIABLES = (
     "AWS_ACCESS_KEY_ID",
@@ -63,6 +63,7 @@ class StoreSecret:
     """The Kubernetes Secret that contains one store's credentials."""
 
     name: str
+    """Empty if the store gets its credentials in another way, such as from a cloud identity."""
     kind: str
     """The type of the store, such as `s3`."""
     settings: tuple[str, ...]
@@ -82,7 +83,7 @@ class ChartSecrets:
     store_secret: str = ""
     etcd_source: str = ""
     stores: Mapping[str, StoreSecret] = field(default_factory=dict, hash=False)
-    """The Secret of each store that has one, by store name."""
+    """The Secret of each store other than directories, by store name."""
 
     def missing_store_credentials(self) -> StoreMisconfigured:
         return StoreMisconfigured(
@@ -135,9 +136,10 @@ def read_chart_values(
         _drop_mounted_files(etcd, _TLS_KEYS)
     store_secrets = {}
     for store_name, kind, settings in _bucket_stores(config):
-        if store_secret := _find_store_secret(values, store_name, kind, settings):
-            store_secrets[store_name] = store_secret
+        store_secrets[store_name] = _find_store_secret(values, store_name, kind, settings)
         _drop_mounted_files(settings, CREDENTIAL_ASSIGNMENTS[kind])
+        if _store_entry(values, store_name):
+            _drop_mounted_files(settings, ("ca_file",))
         for key, names in _STORE_VARIABLES.get(kind, {}).items():
             value = next((pod_environment[name] for name in names if name in pod_environment), None)
             if value is not None and not any(name in environment for name in names):
@@ -165,18 +167,21 @@ def _bucket_stores(config: Mapping[str, Any]) -> Iterator[tuple[str, str, dict[s
                 yield str(_mapping(store).get("name")), kind, settings
 
 
+def _store_entry(values: Mapping[str, Any], store_name: str) -> Mapping[str, Any]:
+    entries = _mapping(_mapping(values.get("storeCredentials")).get("stores"))
+    return _mapping(entries.get(store_name))
+
+
 def _find_store_secret(
     values: Mapping[str, Any], store_name: str, kind: str, settings: Mapping[str, Any]
-) -> StoreSecret | None:
+) -> StoreSecret:
     """Return the Secret that a store uses in the pod. The rules match `etcd-dr.storeSecret` in the chart."""
     credentials = _mapping(values.get("storeCredentials"))
-    entry = _mapping(_mapping(credentials.get("stores")).get(store_name))
+    entry = _store_entry(values, store_name)
     paths = {key: str(settings[key]) for key in CREDENTIAL_ASSIGNMENTS[kind] if settings.get(key)}
     name = _secret_name(entry)
-    if any(path.startswith(_SHARED_SECRET_DIRECTORY) for path in paths.values()) or (kind == "s3" and not name):
+    if any(path.startswith(_SHARED_MOUNT_DIRECTORY) for path in paths.values()) or (kind == "s3" and not name):
         name = _secret_name(credentials)
-    if not name:
-        return None
 
     ca = _mapping(entry.get("ca"))
     ca_source = ""

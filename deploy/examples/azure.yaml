@@ -1,0 +1,42 @@
+# kubeadm with snapshots in Azure Blob Storage. Create the Secret etcd-client as shown in kubeadm.yaml, then run:
+#
+#   kubectl -n kube-system create secret generic etcd-dr-azure --from-file=account-key
+#   helm install etcd-dr charts/etcd-dr -n kube-system -f deploy/examples/azure.yaml
+config:
+  clusters:
+    - name: prod
+      store: backups
+      etcd:
+        endpoints: ["https://10.0.0.1:2379", "https://10.0.0.2:2379", "https://10.0.0.3:2379"]
+        cacert: /etc/etcd-dr/pki/ca.crt
+        cert: /etc/etcd-dr/pki/tls.crt
+        key: /etc/etcd-dr/pki/tls.key
+      schedule: {cron: "@hourly", jitter: 2m}
+      retention: {keep_hourly: 24, keep_daily: 14}
+  stores:
+    - name: backups
+      prefix: etcd
+      azure:
+        account: companybackups
+        container: backups
+        # Specify one of these settings. The file name is the key in the Secret.
+        account_key_file: /etc/etcd-dr/credentials/backups/account-key
+        # sas_token_file: /etc/etcd-dr/credentials/backups/sas-token
+        # connection_string_file: /etc/etcd-dr/credentials/backups/connection-string
+  encryption:
+    recipients: [age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2]
+  kubernetes: {}
+etcdCertificates:
+  secretName: etcd-client
+storeCredentials:
+  stores:
+    backups:
+      secretName: etcd-dr-azure
+      # Uncomment if the endpoint or a proxy uses a private CA.
+      # ca: {configMapName: company-ca, key: ca.crt}
+
+# To use the node's managed identity, remove account_key_file and the store's secretName. For workload identity, also
+# uncomment these lines (see docs/how-to/install-with-helm.md#use-a-cloud-identity).
+# serviceAccount:
+#   annotations:
+#     azure.workload.identity/client-id: 00000000-0000-0000-0000-000000000000
