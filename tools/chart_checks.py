@@ -245,6 +245,21 @@ def _value_formats() -> dict[str, ValueFormat]:
             valid_examples=("backups", "platform:backups", "arn:aws:s3:eu-central-1:123456789012:accesspoint/backups"),
             invalid_examples=("s3://backups", "backups/etcd"),
         ),
+        "azure_container": ValueFormat(
+            pattern=r"^\s*[a-z0-9][a-z0-9-]{1,61}[a-z0-9]\s*$",
+            message="is not a valid container name; use 3 to 63 lowercase letters, digits and hyphens, and set any "
+            "path as prefix at the same level as azure",
+        ),
+        "azure_account": ValueFormat(
+            pattern=r"^\s*[a-z0-9]{3,24}\s*$",
+            message="is not a valid storage account name; use 3 to 24 lowercase letters and digits",
+            is_secret=True,
+        ),
+        "gcs_bucket": ValueFormat(
+            pattern=r"^\s*[A-Za-z0-9._-]+\s*$",
+            message="is not a valid bucket name; specify only the name, and set any path as prefix at the same "
+            "level as gcs",
+        ),
         "listen": ValueFormat(
             pattern=r"^[^/]*:[0-9]{1,5}$",
             message="is not a valid listen address; use an address such as 127.0.0.1:9380",
@@ -425,6 +440,13 @@ _CONSTRAINTS: dict[type[Section], list[dict[str, Any]]] = {
     AzureSection: [
         _when({first: _SET}, {second: _UNSET}, f"has both {first} and {second}; specify only one of them")
         for first, second in combinations(CREDENTIAL_ASSIGNMENTS["azure"], 2)
+    ]
+    + [
+        _when(
+            {"endpoint": _SET},
+            {"endpoint": "^[^?;=#]*$"},
+            "has parameters or credentials in endpoint; remove them, and use sas_token_file or connection_string_file",
+        )
     ],
     NotificationSection: [
         _when({"url": _SET}, {"url_file": _UNSET}, "has both url and url_file; specify only one of them"),
@@ -537,11 +559,16 @@ _CONSTRAINTS: dict[type[Section], list[dict[str, Any]]] = {
 
 _FORMAT_OVERRIDES: dict[str, Any] = {
     "encryption": {"recipients": "recipient"},
-    "stores": {"s3": {"object_lock_for": "whole_days"}},
+    "stores": {
+        "s3": {"object_lock_for": "whole_days"},
+        "azure": {"container": "azure_container", "account": "azure_account"},
+        "gcs": {"bucket": "gcs_bucket"},
+    },
 }
 """Explicit formats for the fields whose format cannot be detected by testing example values.
 
-These fields are validated only when the operator starts, or by the validator of their configuration section.
+These fields are validated only when the operator starts, or by the validator of their configuration section, or have a
+format that no other field shares.
 """
 
 

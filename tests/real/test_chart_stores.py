@@ -156,6 +156,7 @@ def test_azure_pod_label_is_added_only_if_a_store_uses_workload_identity(chart):
             {"config.clusters[0].copies[0].retention.keep_within": "10min"},
             'copies[0].retention.keep_within "10min" is shorter',
         ),
+        ({"config.stores[1]": {"name": "offsite", "gcs": {"bucket": "gs://backups"}}}, "is not a valid bucket name"),
         ({"config.clusters[0].watch.store": "offsite"}, "has both copies and watch"),
         (
             {"storeCredentials.stores.ofsite.secretName": "azure"},
@@ -184,6 +185,23 @@ def test_azure_pod_label_is_added_only_if_a_store_uses_workload_identity(chart):
 )
 def test_invalid_copies_and_credentials_are_rejected(chart, overrides, message):
     assert message in chart.complaint(COPIES, overrides)
+
+
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [
+        ("account_key_file", "hunter2=="),
+        ("sas_token_file", "sv=2025-11-05&sig=hunter2"),
+        ("connection_string_file", "AccountName=a;AccountKey=hunter2;"),
+        ("endpoint", "https://companybackups.blob.core.windows.net?sig=hunter2"),
+        ("container", "backups?sig=hunter2"),
+    ],
+)
+def test_azure_secret_in_the_values_is_rejected_and_not_printed(chart, setting, value):
+    error = chart.complaint(AZURE, {"config.stores[0].azure": {**CONTAINER, setting: value}})
+
+    assert setting in error
+    assert "hunter2" not in error
 
 
 def test_shared_secret_that_no_store_would_use_is_rejected(chart):

@@ -249,6 +249,16 @@ kinds:
   bucket:
     pattern: ^(?:[A-Za-z0-9_-]*:)?[A-Za-z0-9._-]+$|^arn:[A-Za-z0-9_.:/-]+$
     mistake: is not a valid bucket name; specify only the name, and set any path as prefix at the same level as s3
+  azure_container:
+    pattern: ^\s*[a-z0-9][a-z0-9-]{1,61}[a-z0-9]\s*$
+    mistake: is not a valid container name; use 3 to 63 lowercase letters, digits and hyphens, and set any path as prefix at the same level as azure
+  azure_account:
+    pattern: ^\s*[a-z0-9]{3,24}\s*$
+    mistake: is not a valid storage account name; use 3 to 24 lowercase letters and digits
+    is_secret: true
+  gcs_bucket:
+    pattern: ^\s*[A-Za-z0-9._-]+\s*$
+    mistake: is not a valid bucket name; specify only the name, and set any path as prefix at the same level as gcs
   listen:
     pattern: ^[^/]*:[0-9]{1,5}$
     mistake: is not a valid listen address; use an address such as 127.0.0.1:9380
@@ -516,6 +526,8 @@ config:
           access_key_file: ^$
         mistake: has both credentials_file and access_key_file; specify only one of them
     azure:
+      container: azure_container
+      account: azure_account
       ca_file: file
       account_key_file: file
       sas_token_file: file
@@ -537,7 +549,13 @@ config:
         then:
           connection_string_file: ^$
         mistake: has both sas_token_file and connection_string_file; specify only one of them
+      - when:
+          endpoint: .
+        then:
+          endpoint: ^[^?;=#]*$
+        mistake: has parameters or credentials in endpoint; remove them, and use sas_token_file or connection_string_file
     gcs:
+      bucket: gcs_bucket
       ca_file: file
       credentials_file: file
       call_timeout: positive_duration

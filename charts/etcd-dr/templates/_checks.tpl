@@ -265,8 +265,8 @@ false. The arguments are the mapping and the path.
 {{- if mod $seconds $format.multiple_of }}{{ $message = $format.mistake }}{{ end }}
 {{- end }}
 {{- if $message }}
-{{- /* Text before an @ may be credentials. A leading @ is a schedule such as @daily. */}}
-{{- $isSecret := or $format.is_secret (regexMatch ".@" $text) }}
+{{- /* Text before an @ may be credentials, as may the parameters of an Azure URL. A leading @ is a schedule such as @daily. */}}
+{{- $isSecret := or $format.is_secret (regexMatch ".@|(sig|AccountKey)=" $text) }}
 - {{ $args.field }}{{ if not $isSecret }} {{ $text | trunc 80 | quote }}{{ end }} {{ $message }}
 {{ else if and (eq $args.rules "recipient") (regexMatch "(?i)^\\s*age1[^1]+$" $text) (not (include "etcd-dr.hasValidChecksum" (list $text $args.context.checksum))) }}
 - {{ $args.field }} has an invalid checksum; copy the public key again from the output of age-keygen
@@ -356,7 +356,7 @@ Files that only a recovery reads are also allowed, because the recovery may run 
 {{- $isForRecovery := regexMatch "[.](control_plane|identity_files|tools|scratch_dir|state_dir)\\b" .field }}
 {{- if not $path }}
 - {{ .field }} is empty; specify a file path, or remove the key
-{{ else if regexMatch "-----BEGIN|\\n." $path }}
+{{ else if regexMatch "-----BEGIN|\\n.|==\\s*$|\\b(sig|AccountKey)=" $path }}
 - {{ .field }} must be a file path, not the contents of a file; store the contents in a Secret, and specify the mounted path
 {{ else if or (regexMatch "^/(etc/etcd-dr|etc/kubernetes|var/run/secrets/talos.dev)/" $path) (not (or $isProvided $isForRecovery)) }}
 {{- $values := .context.values }}

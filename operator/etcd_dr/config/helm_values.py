@@ -52,7 +52,7 @@ _CREDENTIAL_VARIABLES = (
     "AWS_CONTAINER_CREDENTIALS_FULL_URI",
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
 )
-_STORE_VARIABLES = {
+_STORE_VARIABLES: dict[str, dict[str, tuple[str, ...]]] = {
     "s3": {"endpoint": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"), "region": ("AWS_REGION", "AWS_DEFAULT_REGION")},
     "azure": {"account": ("AZURE_STORAGE_ACCOUNT",)},
 }
@@ -137,13 +137,10 @@ def read_chart_values(
     store_secrets = {}
     for store_name, kind, settings in _bucket_stores(config):
         store_secrets[store_name] = _find_store_secret(values, store_name, kind, settings)
+        _add_pod_defaults(kind, settings, pod_environment, environment)
         _drop_mounted_files(settings, CREDENTIAL_ASSIGNMENTS[kind])
         if _store_entry(values, store_name):
             _drop_mounted_files(settings, ("ca_file",))
-        for key, names in _STORE_VARIABLES.get(kind, {}).items():
-            value = next((pod_environment[name] for name in names if name in pod_environment), None)
-            if value is not None and not any(name in environment for name in names):
-                settings.setdefault(key, value)
     if isinstance(trust := config.get("trust"), dict):
         _drop_mounted_files(trust, ("signing_key",))
 
@@ -165,6 +162,22 @@ def _bucket_stores(config: Mapping[str, Any]) -> Iterator[tuple[str, str, dict[s
         for kind in CREDENTIAL_ASSIGNMENTS:
             for settings in _sections(store, kind):
                 yield str(_mapping(store).get("name")), kind, settings
+
+
+def _add_pod_defaults(
+    kind: str, settings: dict[str, Any], pod_environment: Mapping[str, str], environment: Mapping[str, str]
+) -> None:
+    """Add the settings that a store takes from the pod's variables, unless this machine sets those variables."""
+    if kind == "azure" and _specifies_azure_account(settings):
+        return
+    for key, names in _STORE_VARIABLES.get(kind, {}).items():
+        value = next((pod_environment[name] for name in names if name in pod_environment), None)
+        if value is not None and not any(name in environment for name in names):
+            settings.setdefault(key, value)
+
+
+def _specifies_azure_account(settings: Mapping[str, Any]) -> bool:
+    return bool(settings.get("connection_string_file")) or ".blob." in str(settings.get("endpoint"))
 
 
 def _store_entry(values: Mapping[str, Any], store_name: str) -> Mapping[str, Any]:

@@ -98,8 +98,16 @@ def test_error_explains_how_to_replace_the_mounted_ca_bundle():
     assert "ETCD_DR_STORES__OFF_SITE__GCS__CA_FILE" in suggested_variables(error)
 
 
-def test_azure_account_is_read_from_the_environment_of_the_pod():
-    values = values_with_copy(azure={"container": "backups"})
+@pytest.mark.parametrize(
+    ("settings", "account"),
+    [
+        ({}, "podaccount"),
+        ({"endpoint": "https://other.blob.core.windows.net"}, None),
+        ({"connection_string_file": MOUNTED_FILE}, None),
+    ],
+)
+def test_azure_account_of_the_pod_applies_unless_the_store_has_another(settings, account):
+    values = values_with_copy(azure={"container": "backups", **settings})
     values["env"] = {"AZURE_STORAGE_ACCOUNT": "podaccount"}
 
-    assert load(values, {}).store("off-site").azure.account == "podaccount"
+    assert load(values, {}).store("off-site").azure.account == account
