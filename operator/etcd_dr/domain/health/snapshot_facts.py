@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.cluster import parse_etcd_id
+from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, group_backups_by_cluster
 from etcd_dr.domain.readiness.objectives import ObjectivesReport
@@ -54,6 +55,10 @@ class SnapshotFacts:
     can_enable_change_log: bool = False
     defragmentations: tuple[Defragmentation, ...] = ()
     lifecycle_problems: tuple[LifecycleProblem, ...] = ()
+    stores: tuple[StoreCondition, ...] = ()
+    """The operator's view of each store, which is more detailed than `catalog.stores`."""
+    monitored_since: datetime | None = None
+    """The time at which the operator started to monitor `stores`."""
 
     @property
     def newest(self) -> Manifest | None:

@@ -17,6 +17,7 @@ from etcd_dr.domain.health.doctor import LEGACY_CODES
 from etcd_dr.domain.health.findings import (
     availability,
     certificates,
+    copies,
     disk,
     kubernetes,
     machines,
@@ -49,6 +50,7 @@ _RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
         reachability,
         certificates,
         store,
+        copies,
         disk,
         machines,
     ),
@@ -65,6 +67,7 @@ _RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
         reachability,
         machines,
         store,
+        copies,
     ),
     TalosObservation: (
         reachability,
@@ -77,6 +80,7 @@ _RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
         machines,
         kubernetes,
         store,
+        copies,
     ),
 }
 
@@ -92,7 +96,7 @@ RULES: Mapping[type, Sequence[Rule]] = {
     **{subject: _find_rules(subject, modules) for subject, modules in _RULE_MODULES.items()},
     UpgradeFacts: upgrades.ORDERED_RULES,
 }
-_STORE_RULES = _find_rules(ClusterCheck, (store,))
+_STORE_RULES = _find_rules(ClusterCheck, (store, copies))
 
 
 def finding_codes(*subjects: type) -> dict[str, FindingCode]:
