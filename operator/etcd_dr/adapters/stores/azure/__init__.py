@@ -1,0 +1,223 @@
+"""The object store adapter for Azure Blob Storage.
+
+Only this package imports the Azure SDK, and it translates all SDK errors to etcd-dr errors. Deletion removes only the
+current version of a blob, so the account's soft delete and versioning settings still protect the data.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from pathlib import PurePosixPath
+
+from azure.storage.blob import BlobPrefix, BlobProperties, ContainerProperties
+
+from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_key, validate_prefix
+from etcd_dr.adapters.stores.azure.container import BlobContainer, is_directory
+from etcd_dr.adapters.stores.azure.download import BlobDownload
+from etcd_dr.adapters.stores.azure.upload import BlockUpload
+from etcd_dr.adapters.stores.errors import object_too_large_error
+from etcd_dr.adapters.stores.probe import probe_guarantees, probe_key
+from etcd_dr.config.stores import AzureSection
+from etcd_dr.domain.timestamps import format_rfc3339_exact
+from etcd_dr.errors import ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreUnreachable
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
+from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
+
+_PAGE_SIZE = 1000
+
+
+class AzureObjectStore:
+    """An object store backed by a container in Azure Blob Storage.
+
+    The constructor validates the credentials' format and the CA bundle, but it does not connect to Azure.
+    """
+
+    signatures: Signatures = NO_SIGNATURES
+
+    def __init__(
+        self, section: AzureSection, *, prefix: str = "", context: Context, allow_empty_segments: bool = False
+    ) -> None:
+        self._container = BlobContainer(section, context)
+        self._prefix = prefix
+        self._context = context
+        self._allow_empty_segments = allow_empty_segments
+        self._mutex = threading.Lock()
+        self._guarantees: StoreGuarantees | None = None
+
+    def url(self, key: str = "") -> str:
+        return self._container.url(key)
+
+    def guarantees(self) -> StoreGuarantees:
+        with self._mutex:
+            # Read-only access is probed again, because a rotated token or a new role can grant write access.
+            if self._guarantees is None or not self._guarantees.can_write:
+                self._guarantees = self._probe()
+            return self._guarantees
+
+    def advice(self) -> str:
+        try:
+            properties = self._read_container_properties()
+        except StoreUnreachable:
+            raise
+        except StoreError:
+            return ""
+        has_policy = properties.has_immutability_policy and not properties.immutable_storage_with_versioning_enabled
+        if not (has_policy or properties.has_legal_hold):
+            return ""
+        return (
+            "a container-level immutability policy or legal hold prevents etcd-dr from updating the snapshot index, "
+            "the recovery lock and the defragmentation record. Use version-level immutability instead."
+        )
+
+    def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
+        self._validate_key(key)
+        if if_absent:
+            return self._container.create(key, body)
+        with self._container.blob("write", key) as blob:
+            response = blob.upload_blob(body, overwrite=True, validate_content=True)
+        return StoreEntry(key, len(body), response["last_modified"])
+
+    def check_writable(self, key: str) -> None:
+        """Stage a block next to the key's folder, and discard it.
+
+        The blob name is fixed and hidden. If the block cannot be discarded, repeated checks therefore leave only one
+        block, which is not mistaken for a snapshot upload.
+        """
+        check_key = str(PurePosixPath(self._validate_key(key)).parent.parent / ".etcd-dr-write-check")
+        with self._container.client("write", key) as client:
+            client.get_blob_client(check_key).stage_block("write-check", b"etcd-dr write check\n")
+        with suppress(StoreError):
+            self._container.discard_blocks(check_key)
+
+    def begin_upload(self, key: str) -> BlockUpload:
+        return BlockUpload(self._container, self._validate_key(key))
+
+    def get(self, key: str, *, limit_bytes: int) -> bytes:
+        with closing(BlobDownload(self._container, self._validate_key(key), is_large=False)) as download:
+            if download.size_bytes > limit_bytes:
+                raise object_too_large_error(self.url(key), size_bytes=download.size_bytes, limit_bytes=limit_bytes)
+            return b"".join(download.chunks())
+
+    @contextmanager
+    def read(self, key: str) -> Iterator[Iterator[bytes]]:
+        with closing(BlobDownload(self._container, self._validate_key(key), is_large=True)) as download:
+            yield download.chunks()
+
+    def head(self, key: str) -> StoreEntry:
+        blob = self._read_file_properties(key)
+        return StoreEntry(key, blob.size, blob.last_modified, blob.immutability_policy.expiry_time)
+
+    def presign(self, key: str, *, seconds: int) -> PresignedUrl:
+        return self._container.presign(self._validate_key(key), seconds=seconds)
+
+    def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
+        for blob in self._list_files(prefix):
+            if is_valid_key(blob.name, allow_empty_segments=self._allow_empty_segments):
+                yield StoreEntry(blob.name, blob.size, blob.last_modified)
+            elif on_omitted is not None:
+                on_omitted(blob.name)
+
+    def list_folders(self, prefix: str) -> Iterator[str]:
+        with self._container.client("list", validate_folder(prefix, store=self.url())) as client:
+            entries = client.walk_blobs(prefix or None, results_per_page=_PAGE_SIZE)
+            folders = [entry.name[len(prefix) : -1] for entry in entries if isinstance(entry, BlobPrefix)]
+        names = [name for name in dict.fromkeys(folders) if is_valid_segment(name)]
+        if names and self._is_directory(prefix + names[0]):  # A hierarchical namespace keeps empty directories.
+            occupied = {blob.name[len(prefix) :].partition("/")[0] for blob in self._list_files(prefix)}
+            names = [name for name in names if name in occupied]
+        yield from names
+
+    def delete(self, key: str) -> None:
+        with suppress(ObjectMissing):
+            self._raise_if_locked(key, self._read_file_properties(key))
+            self._container.delete(key)
+
+    def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
+        """Yield the blobs that have only uncommitted blocks.
+
+        A blob without a timestamp is skipped, because its age is unknown. Azure discards its blocks after a week.
+        """
+        for blob in self._list_files(prefix, "uncommittedblobs"):
+            started_at = blob.creation_time or blob.last_modified
+            if blob.size or not started_at or not is_valid_key(blob.name):
+                continue
+            try:
+                self._container.properties(blob.name)
+            except ObjectMissing:
+                yield UnfinishedUpload(blob.name, token="", started_at=started_at)
+
+    def abort_unfinished(self, upload: UnfinishedUpload) -> None:
+        self._container.discard_blocks(self._validate_key(upload.key))
+
+    def close(self) -> None:
+        self._container.close()
+
+    def _validate_key(self, key: str) -> str:
+        return validate_key(key, store=self.url(), allow_empty_segments=self._allow_empty_segments)
+
+    def _read_file_properties(self, key: str) -> BlobProperties:
+        return self._container.require_file(key, self._container.properties(self._validate_key(key)))
+
+    def _read_container_properties(self) -> ContainerProperties:
+        with self._container.client("list") as client:
+            return client.get_container_properties()
+
+    def _is_directory(self, key: str) -> bool:
+        try:
+            return is_directory(self._container.properties(key))
+        except (ObjectMissing, StoreDenied):
+            return False
+
+    def _list_files(self, prefix: str, *include: str) -> Iterator[BlobProperties]:
+        with self._container.client("list", validate_prefix(prefix, store=self.url())) as client:
+            for blob in client.list_blobs(prefix or None, include=["metadata", *include], results_per_page=_PAGE_SIZE):
+                if not (is_directory(blob) or blob.name.endswith("/")):
+                    yield blob
+
+    def _probe(self) -> StoreGuarantees:
+        key = probe_key(self._prefix, self._context.tokens)
+        try:
+            properties = self._read_container_properties()
+        except StoreDenied:
+            # A container SAS cannot read the container's properties. A listing shows whether the credentials are valid.
+            with self._container.client("list", self._prefix) as client:
+                next(client.list_blobs(key), None)
+            has_lock = False
+            lock_detail = "these credentials cannot read the container's immutability settings"
+        else:
+            has_lock = bool(
+                properties.has_immutability_policy
+                or properties.has_legal_hold
+                or properties.immutable_storage_with_versioning_enabled
+            )
+            lock_detail = f"immutable storage {'is enabled' if has_lock else 'was not detected'} on the container"
+        return probe_guarantees(
+            key,
+            create=partial(self._container.create, body=b""),
+            delete=self._container.delete,
+            object_lock=has_lock,
+            lock_detail=lock_detail,
+        )
+
+    def _raise_if_locked(self, key: str, blob: BlobProperties) -> None:
+        """Check for version-level immutability, under which a deletion would succeed and hide the protected version."""
+        if blob.has_legal_hold:
+            raise ObjectLocked(
+                "the object is under a legal hold",
+                subject=self.url(key),
+                next_step="If you are authorized to do so, clear the legal hold first.",
+                context={"legal_hold": True},
+            )
+        until = blob.immutability_policy.expiry_time
+        if until is not None and until > self._context.clock.now():
+            raise ObjectLocked(
+                f"the object is locked until {until:%Y-%m-%d %H:%M} UTC by an immutability policy",
+                subject=self.url(key),
+                next_step="No action is required. The first retention run after the lock expires will delete the "
+                "object.",
+                context={"locked_until": format_rfc3339_exact(until)},
+            )
