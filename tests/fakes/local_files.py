@@ -28,6 +28,10 @@ class FakeScratchFile:
         if room < len(data):
             raise LocalStorageFull("not enough disk space", subject=str(self.path.parent), next_step="Free disk space.")
 
+    def clear(self) -> None:
+        self._file.truncate(0)
+        self._size_bytes = 0
+
     def read_at(self, offset: int, count_bytes: int) -> bytes:
         with self.path.open("rb") as file:
             file.seek(offset)

@@ -188,6 +188,11 @@ def write_all(descriptor: int, data: bytes | bytearray | memoryview) -> None:
         remaining = remaining[os.write(descriptor, remaining) :]
 
 
+def clear_file(descriptor: int) -> None:
+    os.ftruncate(descriptor, 0)
+    os.lseek(descriptor, 0, os.SEEK_SET)
+
+
 class AtomicFileSink:
     """A `FileSink` whose files appear atomically when committed.
 
@@ -244,6 +249,10 @@ class AtomicFileWriter:
         self._unflushed_bytes += len(data)
         if self._unflushed_bytes >= _FLUSH_INTERVAL_BYTES:
             self.flush_ahead()
+
+    def clear(self) -> None:
+        with translate_file_errors(self._destination.parent, next_step=_DESTINATION_FULL_HINT):
+            clear_file(self._open_descriptor())
 
     def flush_ahead(self) -> None:
         self._unflushed_bytes = 0

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from etcd_dr.adapters.local_files import (
     check_disk_space,
+    clear_file,
     format_megabytes,
     translate_disk_full,
     translate_file_errors,
@@ -204,6 +205,10 @@ class LocalScratchFile:
     def append(self, data: bytes | bytearray | memoryview) -> None:
         with translate_file_errors(self._location, next_step=self._disk_full_hint):
             write_all(self._descriptor, data)
+
+    def clear(self) -> None:
+        with translate_file_errors(self._location, next_step=self._disk_full_hint):
+            clear_file(self._descriptor)
 
     def read_at(self, offset: int, count_bytes: int) -> bytes:
         with translate_file_errors(self._location, next_step=self._disk_full_hint):

@@ -9,7 +9,7 @@ import os
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -70,6 +70,13 @@ class ClusterAccess:
 
         return ConfiguredToolset(self.target, self.context, self.archive)
 
+    def in_store(self, name: str) -> ClusterAccess:
+        """Return a handle to one of the stores of a cluster that has copies."""
+        archive = next(archive for archive in self.archive.per_store if archive.name == name)
+        store = next(store for store in self.target.stores if store.name == name)
+        target = self.target.replace(store=store.section, retention=store.retention, store_doubt=store.error, copies=())
+        return ClusterAccess(archive, lambda: target)
+
     def shell_url(self, key: str) -> str:
         """Return the URL of an object or folder, shell-quoted for use with `--store`.
 
@@ -81,7 +88,7 @@ class ClusterAccess:
 
 @contextmanager
 def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
-    """Open the cluster's store for a read-only command.
+    """Open the cluster's stores for a read-only command.
 
     As a fast path, a directory store with no other settings is opened directly, because loading the configuration
     models takes longer than reading the directory.
@@ -98,7 +105,7 @@ def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
                     has_settings=False,
                 )
                 return
-    with open_cluster(invocation, context) as access:
+    with open_cluster(invocation, context, all_stores=True) as access:
         yield access
 
 
@@ -151,7 +158,7 @@ def open_cluster(
         cluster = resolve_cluster_name(target, store, workflow_context, by_members=by_members)
         archive = Archive(store, layout_of(target.require_store(), cluster), workflow_context)
         if all_stores:
-            archive = stack.enter_context(with_copies(archive, target))
+            archive = _with_shared_availability(invocation, stack.enter_context(with_copies(archive, target)))
         try:
             yield ClusterAccess(archive, lambda: target)
         except StoreFull as error:
@@ -162,6 +169,12 @@ def open_cluster(
         for store_archive in archive.per_store:
             if store_archive.cache.has_changed_snapshots:
                 update_index(store_archive)
+
+
+def _with_shared_availability(invocation: Invocation, archive: Archive) -> Archive:
+    availability = invocation.store_availability.setdefault((archive.cluster, archive.name), archive.availability)
+    copies = tuple(_with_shared_availability(invocation, copy) for copy in archive.copies)
+    return replace(archive, availability=availability, copies=copies)
 
 
 @contextmanager

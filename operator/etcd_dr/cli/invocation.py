@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 from etcd_dr.cli.output import Document, OutputFormat, PageElement, Screen, document_text, draw, hint_block
 from etcd_dr.cli.process import STOP_WORDS, Process, read_user_input
-from etcd_dr.cli.progress import NoProgress, StoreRetryPrinter, create_progress
+from etcd_dr.cli.progress import NoProgress, StoreFallbackPrinter, StoreRetryPrinter, create_progress
 from etcd_dr.commands import GlobalOptions
 from etcd_dr.config import RESERVED_VARIABLES
 from etcd_dr.domain.text import escape_unprintable
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from etcd_dr.config.model import Config, EncryptionSection
     from etcd_dr.config.target import Target
     from etcd_dr.ports.context import Cancellation, Context, EventSink
+    from etcd_dr.workflows.archive import StoreAvailability
 
 
 CONFIG_VARIABLE = "ETCD_DR_CONFIG"
@@ -55,6 +56,10 @@ class Invocation:
     process: Process
     cleanup: ExitStack = field(default_factory=ExitStack, repr=False, compare=False)
     """The resources to close when the command returns."""
+    store_availability: dict[tuple[str, str], StoreAvailability] = field(
+        default_factory=dict, repr=False, compare=False
+    )
+    """The state of each store by cluster and store name, because a command can open its stores more than once."""
     _cache: _InvocationCache = field(default_factory=_InvocationCache, repr=False, compare=False)
 
     def with_cluster(self, name: str) -> Invocation:
@@ -315,6 +320,8 @@ class Invocation:
             events = FilteredEventSink(events, suppressed_events=frozenset(suppressed_events))
         if self.stderr.isatty() and not (has_log_level or self.options.quiet):
             events = StoreRetryPrinter(events, Screen(self.stderr))
+        if log_format == "text" or not with_events:
+            events = StoreFallbackPrinter(events, lambda text: self.warn(self.hints.complete(text)))
         return Context(
             clock=clock,
             tokens=SystemTokens(),

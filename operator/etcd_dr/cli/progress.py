@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.cli.output import Screen
 from etcd_dr.domain.text import escape_unprintable, format_duration, format_rate, format_size
+from etcd_dr.hints import hint
 
 if TYPE_CHECKING:
     from etcd_dr.ports.context import EventSink, Level, Progress
@@ -39,6 +40,24 @@ class StoreRetryPrinter:
         if event == "store.waits":
             retry_text = f"retrying in {fields['again_in_seconds']} s"
             self._screen.line(escape_unprintable(f"waiting for {fields['store']}: {fields['reason']}; {retry_text}"))
+        else:
+            self._events.emit(event, level=level, **fields)
+
+
+class StoreFallbackPrinter:
+    """An `EventSink` that prints a warning if one of several stores fails, and forwards all other events."""
+
+    def __init__(self, events: EventSink, warn: Callable[[str], object]) -> None:
+        self._events = events
+        self._warn = warn
+
+    def emit(self, event: str, *, level: Level = "info", **fields: str | float | bool | None) -> None:
+        if event == "store.skipped":
+            message = "cannot read store {store}, which may hold newer data: {reason}".format_map(fields)
+            self._warn(hint(escape_unprintable(message), str(fields["next_step"])))
+        elif event == "store.fallback":
+            message = "cannot read {item} from store {store}: {reason}. Trying store {next_store}".format_map(fields)
+            self._warn(escape_unprintable(message))
         else:
             self._events.emit(event, level=level, **fields)
 

@@ -19,6 +19,7 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.objects.options import is_data_directory
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, Table, hint_block, hint_cell, key_value_table, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.progress import NoProgress
 from etcd_dr.cli.snapshots.drill import CHECK_RESULT_CELLS
 from etcd_dr.cli.snapshots.selection import parse_choice, read_trusted_catalog, resolve_snapshot
 from etcd_dr.commands import RestorePointOptions, UpgradeBackCommand, UpgradeCheckCommand, UpgradeRehearseCommand
@@ -71,7 +72,7 @@ from etcd_dr.wiring.upgrades import (
 )
 from etcd_dr.workflows.external_backups.unwrap import unwrap_file
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from etcd_dr.workflows.transfer import decode_stored
+from etcd_dr.workflows.transfer import read_plain
 from etcd_dr.workflows.upgrades.rehearse import (
     RehearsalPorts,
     choose_release,
@@ -139,7 +140,7 @@ def _inspect_cluster_and_store(invocation: Invocation, stack: ExitStack, context
     problem = ""
     if target.store is not None and target.watch is None:
         try:
-            access = stack.enter_context(open_cluster(invocation, context, by_members=True))
+            access = stack.enter_context(open_cluster(invocation, context, by_members=True, all_stores=True))
             catalog = read_catalog(access.archive)
             target = access.target
         except EtcdDrError as error:
@@ -223,6 +224,15 @@ def _require_store(inspection: UpgradeInspection) -> ClusterAccess:
 
     Call this before the slow upgrade checks, so that the command fails early.
     """
+    stores = inspection.catalog.stores if inspection.catalog is not None else ()
+    main_failure = stores[0].failure if stores else None
+    if main_failure is not None:
+        readable = next(store.name for store in stores if store.failure is None)
+        raise UsageError(
+            f"cannot take a rollback snapshot because store {stores[0].name} is unavailable: {main_failure.message}",
+            subject="--keep",
+            next_step=f"To save the rollback snapshot in another store, add --store {readable}.",
+        )
     if inspection.access is not None:
         return inspection.access
     if inspection.store_problem:
@@ -257,7 +267,9 @@ def _take_rollback_snapshot(inspection: UpgradeInspection, report: UpgradeReport
         )
     rollback_snapshot = take_rollback_snapshot(
         report.survey,
-        dependencies=inspection.toolset,
+        dependencies=ConfiguredToolset(
+            inspection.target, inspection.context, _require_store(inspection).archive.without_copies
+        ),
         taken_by=whoami(),
         platform=inspection.target.platform,
         labels=inspection.target.labels,
@@ -276,15 +288,21 @@ def _inspect_offline_source(
         plain_file = stack.enter_context(unwrap_file(Path(source), name=source, dependencies=toolset))
         return member_from_snapshot(plain_file.path, name=source)
 
-    access = stack.enter_context(open_cluster(invocation, context))
+    access = stack.enter_context(open_cluster(invocation, context, all_stores=True))
     snapshot = resolve_snapshot(
         invocation, read_trusted_catalog(access, None), parse_choice(RestorePointOptions(snapshot=source))
     )
     toolset = access.toolset
     scratch = stack.enter_context(toolset.scratch.create(expected_bytes=snapshot.summary.database_bytes))
-    decoded = decode_stored(access.archive, snapshot.manifest, scratch.append, decoder=toolset.decoder)
-    if (problem := decoded.problem(snapshot.manifest)) is not None:
-        raise problem
+    archive = access.archive.with_context(replace(context, progress=NoProgress()))
+    read_plain(
+        archive,
+        snapshot.manifest,
+        scratch.append,
+        decoder=toolset.decoder,
+        phase_name="fetching",
+        restart=scratch.clear,
+    )
     return member_from_snapshot(scratch.path, name=str(snapshot.id), source=snapshot.manifest.source)
 
 

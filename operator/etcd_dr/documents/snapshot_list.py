@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument
 from etcd_dr.documents.changes import ChangeLogCoverageDocument
 from etcd_dr.documents.snapshots import (
@@ -16,6 +18,7 @@ from etcd_dr.documents.snapshots import (
     UnreadableEntryDocument,
     VanishedSnapshotDocument,
 )
+from etcd_dr.domain.snapshots.catalog import StoreCatalog
 from etcd_dr.domain.snapshots.cautions import Caution
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
@@ -39,6 +42,25 @@ class NearbyClusterDocument(JsonDocument):
     store: str
 
 
+class ListedStoreDocument(JsonDocument):
+    """One of a cluster's stores. `error_code` and `reason` are set if the store could not be read."""
+
+    name: str
+    url: str
+    error_code: str | None
+    reason: str | None
+
+    @classmethod
+    def of(cls, store: StoreCatalog) -> Self:
+        failure = store.failure
+        return cls(
+            name=store.name,
+            url=store.url,
+            error_code=failure.code if failure is not None else None,
+            reason=failure.message if failure is not None else None,
+        )
+
+
 class SnapshotListDocument(JsonDocument):
     """A cluster's snapshots, newest first, and the other entries in its store.
 
@@ -48,6 +70,7 @@ class SnapshotListDocument(JsonDocument):
 
     cluster: str
     store: str
+    stores: tuple[ListedStoreDocument, ...] = Field(default=(), exclude_if=lambda value: not value)
     snapshots: tuple[ListedSnapshotDocument, ...]
     unsigned: tuple[SnapshotDocument, ...]
     vanished: tuple[VanishedSnapshotDocument, ...]

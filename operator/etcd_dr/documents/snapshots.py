@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument, Timestamp
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry, VanishedSnapshot
 from etcd_dr.domain.snapshots.cautions import Caution, CautionKind
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.keys import NeededKey
-from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot, SnapshotLocation
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 
 
@@ -21,6 +23,15 @@ class SignatureDocument(JsonDocument):
     @classmethod
     def of(cls, check: SignatureCheck) -> Self:
         return cls(standing=check.status, signer=check.signed_by)
+
+
+class SnapshotLocationDocument(JsonDocument):
+    store: str
+    damage: str | None
+
+    @classmethod
+    def of(cls, location: SnapshotLocation) -> Self:
+        return cls(store=location.store, damage=location.damage or None)
 
 
 class SnapshotDocument(JsonDocument):
@@ -48,6 +59,7 @@ class SnapshotDocument(JsonDocument):
     etcd_version: str | None
     member: str | None
     signature: SignatureDocument
+    locations: tuple[SnapshotLocationDocument, ...] = Field(default=(), exclude_if=lambda value: not value)
 
     @classmethod
     def of(cls, snapshot: Snapshot, **subclass_fields: object) -> Self:
@@ -71,6 +83,7 @@ class SnapshotDocument(JsonDocument):
             etcd_version=snapshot.summary.etcd_version,
             member=snapshot.summary.member_name,
             signature=SignatureDocument.of(snapshot.signature),
+            locations=tuple(map(SnapshotLocationDocument.of, snapshot.locations)),
             **subclass_fields,
         )
 

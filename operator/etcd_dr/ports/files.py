@@ -36,6 +36,9 @@ class ScratchFile(Protocol):
 
     def append(self, data: bytes | bytearray | memoryview) -> None: ...
 
+    def clear(self) -> None:
+        """Discard the contents, so that a download can start again."""
+
     def read_at(self, offset: int, count_bytes: int) -> bytes:
         """Read `count_bytes` bytes at `offset`, or fewer if EOF is reached."""
 
@@ -61,6 +64,9 @@ class PartialFile(Protocol):
         """The file's temporary path, readable and writable until `commit` is called."""
 
     def write(self, data: bytes | bytearray | memoryview) -> None: ...
+
+    def clear(self) -> None:
+        """Discard the contents, so that a download can start again."""
 
     def flush_ahead(self) -> None:
         """Start flushing to disk in the background, so that `commit` finishes sooner."""

@@ -100,6 +100,22 @@ class RecordCache:
                 self._records.popitem(last=False)
 
 
+@dataclass(slots=True)
+class StoreAvailability:
+    """The results of earlier reads from one of several stores (see `workflows/fallback.py`). Times are monotonic."""
+
+    outage: StoreUnreachable | None = None
+    outage_at: float = 0.0
+    reported_at: float | None = None
+    """The time of the last warning that the store cannot be read."""
+    snapshot_ids: frozenset[str] = frozenset()
+    """The undamaged snapshots in the last listing."""
+    segment_paths: frozenset[str] = frozenset()
+
+    def holds(self, item: str) -> bool:
+        return item in self.snapshot_ids or item in self.segment_paths
+
+
 @dataclass(frozen=True, slots=True)
 class Archive:
     """The snapshots and related records of one cluster in an object store.
@@ -119,6 +135,7 @@ class Archive:
     """The name of the store in the configuration. It may be empty if the cluster has only one store."""
     copies: tuple[Archive, ...] = ()
     """The archives in the cluster's other stores."""
+    availability: StoreAvailability = field(default_factory=StoreAvailability, repr=False, compare=False)
 
     @property
     def without_copies(self) -> Archive:

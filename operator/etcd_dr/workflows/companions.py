@@ -39,6 +39,7 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import CompanionSource, FileSink, GatheredFiles, atomic_file, check_new_directory
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.fallback import try_each_store
 from etcd_dr.workflows.transfer import ReadBackResult, read_back
 
 if TYPE_CHECKING:  # `snapshot save` must not load the node models unless it uses them.
@@ -126,6 +127,17 @@ def read_companions(
     archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts, *, decoder: Decoder
 ) -> tuple[CompanionFile, ...]:
     """Return the companion files sorted by name. Raises SnapshotDamaged if the archive is damaged."""
+    return try_each_store(
+        archive,
+        lambda store: _read_from_store(store, snapshot_id, facts, decoder),
+        description=f"the companion files of snapshot {snapshot_id}",
+        item=str(snapshot_id),
+    )
+
+
+def _read_from_store(
+    archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts, decoder: Decoder
+) -> tuple[CompanionFile, ...]:
     key = archive.layout.companions(snapshot_id)
     subject = archive.store.url(key)
     if max(facts.plain_size_bytes, facts.stored_size_bytes) > _MAX_ARCHIVE_BYTES:

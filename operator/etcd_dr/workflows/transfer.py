@@ -27,13 +27,14 @@ from etcd_dr.domain.snapshots.verification import (
     VerificationOrigin,
     VerificationResult,
 )
-from etcd_dr.errors import ObjectExists, ObjectMissing, SnapshotDamaged, StoreError
+from etcd_dr.errors import DecryptionFailed, ObjectExists, ObjectMissing, SnapshotDamaged, StoreError, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder, Encoder, Write
 from etcd_dr.ports.context import Context, Phase
 from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.ports.files import FileSink, atomic_file
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.fallback import try_each_store
 
 BLOCK_BYTES = 1 << 20
 """The size of the blocks that are assembled from etcd's 32 KiB snapshot messages.
@@ -309,6 +310,10 @@ class DecodedSnapshot:
         )
 
 
+OnDamage = Callable[[Archive, ReadBackResult], object]
+"""Called for each store in which a snapshot's data is damaged or missing."""
+
+
 def read_plain(
     archive: Archive,
     manifest: Manifest,
@@ -317,13 +322,41 @@ def read_plain(
     decoder: Decoder,
     phase_name: str,
     skip_plain_digest: bool = False,
+    restart: Callable[[], object] | None = None,
+    on_damage: OnDamage = lambda _store, _result: None,
 ) -> DecodedSnapshot:
     """Decode a stored snapshot and stream the data to `write`.
 
-    Raises SnapshotDamaged if the data does not match the manifest.
+    If a store fails, the download starts again from the next store. An archive with copies therefore requires
+    `restart`, which must discard the data written so far. Raises SnapshotDamaged if the data does not match the
+    manifest.
     """
-    with archive.context.phase(phase_name, total_bytes=manifest.stored_size_bytes):
-        decoded = decode_stored(archive, manifest, write, decoder=decoder, skip_plain_digest=skip_plain_digest)
+    if restart is None:
+        archive.require_single_store()
+
+    def read(store: Archive) -> DecodedSnapshot:
+        if restart is not None and archive.copies:
+            restart()
+        try:
+            with store.context.phase(phase_name, total_bytes=manifest.stored_size_bytes):
+                decoded = decode_stored(
+                    store,
+                    manifest,
+                    write,
+                    decoder=decoder,
+                    skip_plain_digest=skip_plain_digest,
+                    checks_undecodable=bool(archive.copies),
+                )
+        except ObjectMissing as error:
+            on_damage(store, read_error_result(error))
+            raise
+        if decoded.stored.finding and (damage := decoded.problem(manifest)) is not None:
+            on_damage(store, decoded.stored)
+            raise damage
+        return decoded
+
+    decoded = try_each_store(archive, read, description=f"snapshot {manifest.id}", item=manifest.id)
+    # The stored bytes match the manifest, so any remaining problem is the same in all stores.
     if (problem := decoded.problem(manifest)) is not None:
         raise problem
     return decoded
@@ -336,11 +369,15 @@ def decode_stored(
     *,
     decoder: Decoder,
     skip_plain_digest: bool = False,
+    checks_undecodable: bool = False,
 ) -> DecodedSnapshot:
     """Decode a stored snapshot, pass the data to `write`, and return sizes and digests for verification.
 
     If `skip_plain_digest` is set, the decoded data is not hashed, which saves about half a second per GB. Use this
     option if the caller validates every database record.
+
+    A damaged header can look like a wrong key or an unknown format. If `checks_undecodable` is set, those errors are
+    raised only if the stored bytes match the manifest.
 
     Data corruption is reported in the result. The rest of the object is still read, to determine whether it was
     modified in the store. Raises StoreError, IdentityMissing, DecryptionFailed, UnsupportedFormat or Cancelled. Errors
@@ -371,6 +408,11 @@ def decode_stored(
             )
         except SnapshotDamaged as error:
             decode_error = error
+        except (DecryptionFailed, UnsupportedFormat):
+            if not checks_undecodable:
+                raise
+            if not chunks.compare(digest=manifest.stored_digest, size_bytes=manifest.stored_size_bytes).finding:
+                raise
         check = chunks.compare(digest=manifest.stored_digest, size_bytes=manifest.stored_size_bytes)
     plain_digest = None if skip_plain_digest else Digest.of_sha256(sha256.digest())
     return DecodedSnapshot(url, check, plain_digest, plain_bytes, decode_error)
@@ -393,6 +435,7 @@ def fetch_snapshot(
     decoder: Decoder,
     files: FileSink,
     overwrite: bool = False,
+    on_damage: OnDamage = lambda _store, _result: None,
 ) -> FetchedSnapshot:
     """Download and decode a snapshot to a file (mode 0600) that `etcdutl snapshot restore` accepts.
 
@@ -400,5 +443,13 @@ def fetch_snapshot(
     """
     expected_bytes = manifest.database.size_bytes
     with atomic_file(files, destination, overwrite=overwrite, expected_bytes=expected_bytes) as part:
-        decoded = read_plain(archive, manifest, part.write, decoder=decoder, phase_name="fetching")
+        decoded = read_plain(
+            archive,
+            manifest,
+            part.write,
+            decoder=decoder,
+            phase_name="fetching",
+            restart=part.clear,
+            on_damage=on_damage,
+        )
     return FetchedSnapshot(destination, decoded.plain_bytes, manifest.plain_digest)

@@ -167,7 +167,7 @@ class SourceResolver:
                 yield stack.enter_context(open_live_snapshot(ConfiguredToolset(invocation.target(), self._context)))
                 return
             selector = parse_choice(RestorePointOptions(snapshot=source, at=self._at), default="latest-verified")
-            access = stack.enter_context(open_cluster(invocation, self._context))
+            access = stack.enter_context(open_cluster(invocation, self._context, all_stores=True))
             restore_point = resolve_restore_point(
                 invocation, access, read_trusted_catalog(access, self._trusted), selector
             )
@@ -194,7 +194,7 @@ class SourceResolver:
         from etcd_dr.workflows.objects.logged import LoggedObjects  # Loads numpy.
 
         configure_allocator()  # Worker threads may read a week of changes in chunks of several megabytes.
-        with open_cluster(self._invocation, self._context) as access:
+        with open_cluster(self._invocation, self._context, all_stores=True) as access:
             if self._cached_listings is None:
                 self._cached_listings = read_trusted_catalog(access, self._trusted), read_change_log(access.archive)
             catalog, log = self._cached_listings

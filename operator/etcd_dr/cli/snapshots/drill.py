@@ -55,7 +55,10 @@ def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
     selector = parse_choice(
         options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
     )
-    with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
+    with (
+        cancel_on_signals() as cancellation,
+        open_cluster(invocation, invocation.context(cancellation), all_stores=True) as access,
+    ):
         target = access.target
         ports = ConfiguredToolset(
             target, access.context, access.archive, environ=invocation.environment
@@ -72,6 +75,7 @@ def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
             objective=target.objectives.rto,
             restore_point=drill_point,
             record=options.record,
+            has_other_stores=bool(target.unselected_stores),
         )
         differences = find_differences(outcome.snapshot, target, access.archive)
     record = outcome.record
@@ -167,7 +171,7 @@ def _describe_rto(record: DrillRecord) -> str:
 
 
 def list_drills(invocation: Invocation) -> None:
-    with open_cluster(invocation) as access:
+    with open_cluster(invocation, all_stores=True) as access:
         catalog = read_catalog(access.archive)
     drills = catalog.drills
 

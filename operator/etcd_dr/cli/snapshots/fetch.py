@@ -5,7 +5,8 @@ The command can also extract the companion files (control-plane files) that are 
 With `--to -`, the database is written to standard output and all messages are written to standard error. Because a
 write to a pipe cannot be undone, the last bytes are written only after the digest of the data has been checked against
 the manifest. If the snapshot is damaged, the output lacks its trailing checksum, so `etcdutl snapshot restore` rejects
-it.
+it. If the cluster has copies, the snapshot is downloaded to a temporary file first, so that the download can start
+again from another store.
 """
 
 from __future__ import annotations
@@ -83,7 +84,10 @@ def fetch(invocation: Invocation, options: SnapshotFetchCommand) -> None:
         invocation = replace(invocation, process=replace(invocation.process, stdout=invocation.stderr))
     elif options.to is not None:
         reject_special_file(Path(options.to))
-    with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
+    with (
+        cancel_on_signals() as cancellation,
+        open_cluster(invocation, invocation.context(cancellation), all_stores=True) as access,
+    ):
         catalog = read_trusted_catalog(access, options.trust_unsigned)
         restore_point = resolve_restore_point(invocation, access, catalog, selector)
         companions = (
@@ -206,7 +210,8 @@ def _fetch_database(
     """
     to = Path(options.to or "-")
     overwrite = options.overwrite
-    if not restore_point.segments and not options.raised:
+    needs_temporary_file = isinstance(files, _StandardOutput) and bool(access.archive.copies)
+    if not (restore_point.segments or options.raised or needs_temporary_file):
         file = fetch_file(access, restore_point.snapshot, to, overwrite=overwrite, files=files)
         return _FetchedDatabase(file.path, file.size_bytes, file.digest, restore_point.snapshot.summary.revision)
     from etcd_dr.workflows.changes.build import fetch_restore_point, open_restore_point  # Loads numpy.
@@ -236,7 +241,9 @@ def _fetch_database(
         with access.context.phase("writing", total_bytes=built.size_bytes), built.path.open("rb") as plain:
             for block in access.context.track_chunks(iter(lambda: plain.read(_BLOCK_BYTES), b"")):
                 part.write(block)
-        return _FetchedDatabase(built.path, built.size_bytes, built.digest, built.revision, built)
+        return _FetchedDatabase(
+            built.path, built.size_bytes, built.digest, built.revision, built if restore_point.segments else None
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -390,6 +397,9 @@ class _StandardOutput:
         pending = self._tail + bytes(data)
         self._tail = pending[-self._TAIL_BYTES :]
         self._send(pending[: -self._TAIL_BYTES])
+
+    def clear(self) -> None:
+        raise AssertionError("a write to standard output cannot be undone")
 
     def flush_ahead(self) -> None:
         """Do nothing, because every write is already flushed."""

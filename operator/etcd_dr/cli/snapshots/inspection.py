@@ -35,7 +35,10 @@ def examine_file(invocation: Invocation, file: Path, *, full: bool) -> Inspected
 
 def examine_selected_restore_point(invocation: Invocation, choice: RestorePointOptions, *, full: bool) -> InspectedFile:
     selector = parse_choice(choice)
-    with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
+    with (
+        cancel_on_signals() as cancellation,
+        open_cluster(invocation, invocation.context(cancellation), all_stores=True) as access,
+    ):
         restore_point = resolve_restore_point(invocation, access, read_catalog(access.archive), selector)
         return examine_restore_point(access, restore_point, full=full)
 

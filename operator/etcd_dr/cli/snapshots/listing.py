@@ -22,7 +22,12 @@ from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
 from etcd_dr.cli.snapshots.selection import find_change_log
 from etcd_dr.commands import SnapshotListCommand
 from etcd_dr.documents.changes import ChangeLogCoverageDocument, CoveredRangeDocument
-from etcd_dr.documents.snapshot_list import ListedSnapshotDocument, NearbyClusterDocument, SnapshotListDocument
+from etcd_dr.documents.snapshot_list import (
+    ListedSnapshotDocument,
+    ListedStoreDocument,
+    NearbyClusterDocument,
+    SnapshotListDocument,
+)
 from etcd_dr.documents.snapshots import (
     HiddenCheckFailureDocument,
     HiddenSnapshotDocument,
@@ -94,7 +99,8 @@ def list_snapshots(invocation: Invocation, options: SnapshotListCommand) -> None
         catalog = read_catalog(access.archive, newest=options.limit)
         url = access.store.url(access.layout.root)
         log = find_change_log(invocation, access)
-        nearby = () if catalog.all_snapshots else tuple(_find_nearby_clusters(invocation, access))
+        has_failed_store = any(store.failure for store in catalog.stores)
+        nearby = () if catalog.all_snapshots or has_failed_store else tuple(_find_nearby_clusters(invocation, access))
         keys = find_needed_keys(access, catalog.snapshots)
         with_signers = access.store.signatures.are_required
     now = access.context.clock.now()
@@ -103,6 +109,10 @@ def list_snapshots(invocation: Invocation, options: SnapshotListCommand) -> None
     def page() -> Page:
         if listed:
             yield _snapshot_table(listed, catalog, with_signers=with_signers, now=now)
+            yield from _damaged_copies_page(invocation, listed)
+        elif catalog.stores and not catalog.hidden:
+            names = " or ".join(store.name for store in catalog.stores if store.failure is None)
+            yield f"no snapshots found for cluster {catalog.cluster} in store {names}"
         elif not catalog.hidden:
             yield f"no snapshots found for cluster {catalog.cluster} in {access.shell_url(access.layout.root)}"
             if access.target.watch is not None:
@@ -130,6 +140,7 @@ def list_snapshots(invocation: Invocation, options: SnapshotListCommand) -> None
     document = SnapshotListDocument(
         cluster=catalog.cluster,
         store=url,
+        stores=tuple(map(ListedStoreDocument.of, catalog.stores)),
         snapshots=(),  # The snapshots are streamed below to limit memory use.
         unsigned=tuple(map(SnapshotDocument.of, reversed(catalog.unsigned))),
         vanished=tuple(map(VanishedSnapshotDocument.of, reversed(catalog.vanished))),
@@ -159,12 +170,43 @@ def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_sig
             format_size(snapshot.summary.database_bytes),
             verification_cell(snapshot),
             *([signer_cell(snapshot)] if with_signers else []),
+            *([_stores_cell(snapshot)] if catalog.stores else []),
             _notes_cell(snapshot, catalog),
         )
         for snapshot in reversed(snapshots)
     )
-    headings = ("ID", "AGE", "REVISION", "DATABASE", "VERIFIED", *(["SIGNED BY"] if with_signers else []), "")
+    headings = (
+        "ID",
+        "AGE",
+        "REVISION",
+        "DATABASE",
+        "VERIFIED",
+        *(["SIGNED BY"] if with_signers else []),
+        *(["STORES"] if catalog.stores else []),
+        "",
+    )
     return table(headings, rows, right=headings[1:4])
+
+
+def _stores_cell(snapshot: Snapshot) -> Cell:
+    names = ", ".join(
+        f"{location.store} (DAMAGED)" if location.damage else location.store for location in snapshot.locations
+    )
+    return (names, "bad") if _has_damaged_copy(snapshot) else names
+
+
+def _has_damaged_copy(snapshot: Snapshot) -> bool:
+    return any(location.damage for location in snapshot.locations)
+
+
+def _damaged_copies_page(invocation: Invocation, listed: Sequence[Snapshot]) -> Page:
+    affected = [snapshot for snapshot in listed if _has_damaged_copy(snapshot) and not snapshot.is_damaged]
+    if affected:
+        advice = hint(
+            f"Found a damaged copy of {format_count(len(affected), 'snapshot')}. Restores use another store. Show the cause:",
+            ShellCommand(f"etcd-dr snapshot show {affected[-1].id}"),
+        )
+        yield hint_block(invocation.hints.complete(advice), label="")
 
 
 def _incomplete_entries_page(catalog: Catalog, *, now: datetime) -> Page:

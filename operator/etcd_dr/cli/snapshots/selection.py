@@ -73,9 +73,8 @@ def resolve_restore_point(
 
     The change log is read only if the selector specifies a time or a revision.
     """
-    if not isinstance(selector, AtTime | AtRevision) or not any(access.store.list_folders(access.layout.changes)):
+    if not isinstance(selector, AtTime | AtRevision) or (log := _read_log_if_present(access)) is None:
         return RestorePoint.of(resolve_snapshot(invocation, catalog, selector, uses_content=uses_content))
-    log = read_change_log(access.archive)
     selection = select_restore_point(catalog, log, selector, uses_content=uses_content, now=access.context.clock.now())
     if selection.note:
         note = (
@@ -87,6 +86,13 @@ def resolve_restore_point(
     if uses_content:
         _warn_of_caution(invocation, catalog, selection.restore_point.snapshot)
     return selection.restore_point
+
+
+def _read_log_if_present(access: ClusterAccess) -> ChangeLog | None:
+    if access.archive.copies:
+        log = read_change_log(access.archive)
+        return log if log.spans else None
+    return read_change_log(access.archive) if any(access.store.list_folders(access.layout.changes)) else None
 
 
 def default_selector(
@@ -106,9 +112,7 @@ def find_change_log(invocation: Invocation, access: ClusterAccess) -> ChangeLog 
     snapshots only.
     """
     try:
-        if not any(access.store.list_folders(access.layout.changes)):
-            return None
-        return read_change_log(access.archive)
+        return _read_log_if_present(access)
     except StoreError as error:
         invocation.note(f"cannot read the change log, so only snapshots are shown: {error}")
         return None

@@ -35,6 +35,7 @@ from etcd_dr.domain.health.findings.member_files import describe_downgrade
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_size, format_timestamp
@@ -67,13 +68,15 @@ def _restore_point_document(restore_point: RestorePoint) -> ShownRestorePointDoc
 
 def show(invocation: Invocation, options: SnapshotShowCommand) -> None:
     selector = parse_choice(options.selection, default="latest")
-    with open_cluster(invocation) as access:
+    with open_cluster(invocation, all_stores=True) as access:
         catalog = read_catalog(access.archive)
         restore_point = resolve_restore_point(invocation, access, catalog, selector, uses_content=False)
         snapshot = restore_point.snapshot
-        data_key = access.layout.data(snapshot.id)
-        url = access.store.url(data_key)
-        shell_url = access.shell_url(data_key)
+        best_location = min(snapshot.locations, key=lambda location: bool(location.damage), default=None)
+        source = access if best_location is None else access.in_store(best_location.store)
+        data_key = source.layout.data(snapshot.id)
+        url = source.store.url(data_key)
+        shell_url = source.shell_url(data_key)
         needed = [
             key for key in find_needed_keys(access, catalog.all_snapshots) if str(snapshot.id) in key.snapshot_ids
         ]
@@ -86,7 +89,12 @@ def show(invocation: Invocation, options: SnapshotShowCommand) -> None:
         if caution is not None:
             yield (f"warning: {caution.message}", "doubtful")
         yield key_value_table(
-            [*_restore_point_rows(restore_point), *_snapshot_rows(snapshot, now), ("data", shell_url)]
+            [
+                *_restore_point_rows(restore_point),
+                *_snapshot_rows(snapshot, now),
+                ("data", shell_url),
+                *_store_rows(snapshot, catalog),
+            ]
         )
         yield ""
         if manifest.topology:
@@ -179,6 +187,18 @@ def _snapshot_rows(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cel
         yield "alarms", ", ".join(database.alarms)
     if manifest.labels:
         yield "labels", ", ".join(f"{key}={value}" for key, value in sorted(manifest.labels.items()))
+
+
+def _store_rows(snapshot: Snapshot, catalog: Catalog) -> Iterator[tuple[str, Cell]]:
+    damage_by_store = {location.store: location.damage for location in snapshot.locations}
+    for store in catalog.stores:
+        label = f"store {store.name}"
+        if store.failure is not None:
+            yield label, (f"unknown: {store.failure.message}", "doubtful")
+        elif damage := damage_by_store.get(store.name):
+            yield label, (f"DAMAGED: {damage}", "bad")
+        else:
+            yield label, "present" if store.name in damage_by_store else "not present"
 
 
 def _signature_cell(snapshot: Snapshot) -> StyledText:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 from etcd_dr.domain.findings import Severity
@@ -14,7 +15,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
     """Return a finding if snapshots are hidden by delete markers, or if that check failed."""
-    if catalog.hidden_check_failure is not None:
+    if catalog.hidden_check_failure is not None and not (catalog.stores and catalog.hidden):
         return evaluate_check_failure(catalog.hidden_check_failure)
     if not catalog.hidden:
         return None
@@ -31,11 +32,17 @@ def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
         hint(
             f"Another client or a lifecycle rule deleted {noun}, but the data is still in the bucket. To restore "
             f"{noun}, run:",
-            ShellCommand("etcd-dr snapshot undelete"),
+            *_undelete_commands(catalog),
         ),
         code="snapshot.hidden",
         snapshot_ids=tuple(snapshot.snapshot_id for snapshot in reversed(catalog.hidden)),
     )
+
+
+def _undelete_commands(catalog: Catalog) -> list[ShellCommand]:
+    names = [store.name for store in catalog.stores if store.catalog is not None and store.catalog.hidden]
+    commands = [ShellCommand(f"etcd-dr snapshot undelete --store {shlex.quote(name)}") for name in names]
+    return commands or [ShellCommand("etcd-dr snapshot undelete")]
 
 
 def hidden_warnings(catalog: Catalog | None, *, is_critical: bool) -> tuple[str, ...]:

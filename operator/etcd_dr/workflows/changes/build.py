@@ -166,7 +166,15 @@ def fetch_restore_point(
         ) as pending,
     ):
         is_examined = bool(restore_point.segments)
-        read_plain(archive, manifest, part.write, decoder=decoder, phase_name="fetching", skip_plain_digest=is_examined)
+        read_plain(
+            archive,
+            manifest,
+            part.write,
+            decoder=decoder,
+            phase_name="fetching",
+            skip_plain_digest=is_examined,
+            restart=part.clear,
+        )
         built = _apply_changes(
             restore_point, part.path, pending, context, known=known, history=history, on_written=part.flush_ahead
         )
@@ -411,6 +419,7 @@ def open_restore_point(
             plain.append,
             decoder=dependencies.decoder,
             phase_name=f"reading {snapshot.id}",
+            restart=plain.clear,
         )
         if restore_point.segments:
             yield apply_changes(restore_point, plain.path, dependencies=dependencies, known=known, history=history)

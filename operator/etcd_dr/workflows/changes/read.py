@@ -12,9 +12,11 @@ being read.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import MAXYEAR, UTC, datetime
+from typing import TypeVar
 
 from etcd_dr.domain.changes.change_log import (
     MAX_HEADER_BYTES,
@@ -31,6 +33,7 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.errors import (
+    EtcdDrError,
     ManifestInvalid,
     ObjectMissing,
     SnapshotDamaged,
@@ -45,6 +48,9 @@ from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.ports.signatures import CachedSignatureCheck
 from etcd_dr.workflows.archive import Archive, LoadedRecord, ParallelReader, read_object_start
+from etcd_dr.workflows.fallback import read_all_stores, try_each_store
+
+_ResultT = TypeVar("_ResultT")
 
 MAX_SEGMENTS = 300_000
 """The maximum number of segments to list. Each listed segment takes 1 KB of memory.
@@ -85,7 +91,9 @@ def read_resumable_log(archive: Archive) -> ChangeLog:
 
 
 def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -> list[Segment]:
-    """List trusted segments, including redundant ones. May raise StoreError."""
+    """List trusted segments, including redundant ones. Raises StoreError if no store can be listed."""
+    if archive.copies:
+        return _list_all_stores(archive, base_snapshot_id)
     store = archive.store
     layout = archive.layout
     folder = layout.changes if base_snapshot_id is None else layout.recording(base_snapshot_id)
@@ -111,6 +119,34 @@ def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -
     if not store.signatures.are_required or not listed:
         return [segment for _, segment in listed]
     return _ListingVerifier(archive, listed).trusted_segments()
+
+
+def _list_all_stores(archive: Archive, base_snapshot_id: SnapshotId | None) -> list[Segment]:
+    results = read_all_stores(
+        archive, lambda store: list_changes(store, base_snapshot_id), description="the change log"
+    )
+    combined: dict[str, Segment] = {}
+    for result in results:
+        by_path = {_segment_path(segment): segment for segment in result.value or ()}
+        availability = result.archive.availability
+        if base_snapshot_id is None:
+            availability.segment_paths = frozenset(by_path)
+        else:
+            availability.segment_paths = availability.segment_paths.union(by_path)
+        combined = by_path | combined
+    return [combined[path] for path in sorted(combined)]
+
+
+def _segment_path(segment: Segment) -> str:
+    return f"{segment.recording_id}/{segment.name}"
+
+
+def replaceable_segment_errors(archive: Archive) -> tuple[type[EtcdDrError], ...]:
+    """Return the errors after which other segments may provide the same revisions.
+
+    A copy can hold the same revisions in different segments, because it receives merged segments with a delay.
+    """
+    return (*UNUSABLE_SEGMENT_ERRORS, StoreError) if archive.copies else UNUSABLE_SEGMENT_ERRORS
 
 
 class _ListingVerifier:
@@ -250,6 +286,10 @@ def read_stored_segment(archive: Archive, segment: Segment) -> tuple[SegmentReco
     Raises SnapshotDamaged, SnapshotNotVouched or ManifestInvalid if the segment is invalid, and StoreError if the
     download fails.
     """
+    if archive.copies:
+        # The listed size comes from one store, in which the object may be truncated.
+        any_size = replace(segment, size_bytes=MAX_HEADER_BYTES + MAX_PAYLOAD_BYTES)
+        return _try_each_store(archive, any_size, read_stored_segment)
     key = segment.key(archive.layout)
     url = archive.store.url(key)
     if segment.size_bytes > MAX_HEADER_BYTES + MAX_PAYLOAD_BYTES:
@@ -269,11 +309,22 @@ def read_segment_header(archive: Archive, segment: Segment) -> tuple[SegmentReco
 
     Returns the header and a reference to this segment, which the next segment stores in its `previous` field.
     """
+    if archive.copies:
+        return _try_each_store(archive, segment, read_segment_header)
     key = segment.key(archive.layout)
     with _store_errors_as_damage(archive.store.url(key), passthrough=(ObjectMissing, StoreUnreachable)):
         head = read_object_start(archive.store, key, max_bytes=MAX_HEADER_BYTES + 1)
     digest = SignedRecord.of(head.partition(b"\n")[0]).digest
     return _verify_header(archive, segment, head), PreviousSegment(name=str(segment.name), digest=digest)
+
+
+def _try_each_store(archive: Archive, segment: Segment, read: Callable[[Archive, Segment], _ResultT]) -> _ResultT:
+    return try_each_store(
+        archive,
+        lambda store: read(store, segment),
+        description=f"revisions {segment.name.first} to {segment.name.last} of the change log",
+        item=_segment_path(segment),
+    )
 
 
 @contextmanager

@@ -23,7 +23,13 @@ from etcd_dr.errors import SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, decode_payload, list_changes, read_stored_segment
+from etcd_dr.workflows.changes.read import (
+    UNUSABLE_SEGMENT_ERRORS,
+    decode_payload,
+    list_changes,
+    read_stored_segment,
+    replaceable_segment_errors,
+)
 
 _PREFETCH_SEGMENTS = 16
 """The number of segments to download concurrently.
@@ -74,7 +80,7 @@ def read_replacements(
             return
         best = max(candidates, key=lambda other: other.name.last)
         others.remove(best)
-        with suppress(*UNUSABLE_SEGMENT_ERRORS):
+        with suppress(*replaceable_segment_errors(archive)):
             result = read(best)
             after = best.name.last
             yield best, result
@@ -119,7 +125,7 @@ class ChangeReplay:
                 return
             try:
                 record, changes = self._decode(segment, *download.result())
-            except UNUSABLE_SEGMENT_ERRORS as error:
+            except replaceable_segment_errors(self._archive) as error:
                 for _, (record, changes) in read_replacements(segment, self._archive, self._read, after=self.revision):
                     yield self._advance(record, changes)
                     # A replacement may be shorter than the unusable segment and still reach the restore point.
@@ -130,6 +136,9 @@ class ChangeReplay:
                     if self._is_done:
                         break
                 if self.revision < segment.name.last and not self._is_done:
+                    if not isinstance(error, UNUSABLE_SEGMENT_ERRORS):  # An unreadable store may have a good copy.
+                        error.next_step = self._available_data_hint(error.next_step, f"revision {self.revision}")
+                        raise
                     next_step = error.next_step if isinstance(error.__cause__, StoreError) else ""
                     raise self._unreadable_log_error(error.message, segment, next_step=next_step) from error
                 continue
@@ -186,10 +195,13 @@ class ChangeReplay:
         return SnapshotDamaged(
             f"cannot read the change log after revision {self.revision} ({format_rfc3339(self.at)}): {reason}",
             subject=self._archive.store.url(segment.key(self._archive.layout)),
-            next_step=hint(
-                next_step,
-                "The data up to that revision is available. To fetch it, run:",
-                ShellCommand(f"etcd-dr snapshot fetch --at-revision {self.revision} --to FILE"),
-            ),
+            next_step=self._available_data_hint(next_step, "that revision"),
             context={"revision": self.revision},
+        )
+
+    def _available_data_hint(self, next_step: str, limit: str) -> str:
+        return hint(
+            next_step,
+            f"The data up to {limit} is available. To fetch it, run:",
+            ShellCommand(f"etcd-dr snapshot fetch --at-revision {self.revision} --to FILE"),
         )

@@ -52,7 +52,7 @@ from etcd_dr.workflows.changes.build import (
     RestorePointDependencies,
     open_restore_point,
 )
-from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_segment
+from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_segment, replaceable_segment_errors
 from etcd_dr.workflows.changes.replay import read_ahead, read_replacements
 from etcd_dr.workflows.objects.find import ObjectHistory, ObjectRevision
 from etcd_dr.workflows.objects.sources import (
@@ -413,7 +413,7 @@ class LoggedObjects:
         for segment, future in read_ahead(segments, read, max_bytes=_PREFETCH_BYTES):
             try:
                 matches = _matching_changes(*future.result(), selection)
-            except UNUSABLE_SEGMENT_ERRORS as error:
+            except replaceable_segment_errors(self.dependencies.archive) as error:
                 reached = segment.name.first - 1
                 matches = []
                 for other, changes in read_replacements(
@@ -425,6 +425,8 @@ class LoggedObjects:
                     matches += [change for change in changes if reached < change.revision <= segment.name.last]
                     reached = other.name.last
                 if reached < segment.name.last:
+                    if not isinstance(error, UNUSABLE_SEGMENT_ERRORS):  # An unreadable store may have a good copy.
+                        raise
                     lost = f"{reached + 1} to {segment.name.last}"
                     self.dependencies.archive.emit(
                         "changes.unreadable", level="warning", revisions=lost, reason=str(error)

@@ -129,6 +129,7 @@ def open_stored(snapshot: Snapshot, *, dependencies: StoredSnapshotDependencies)
             plain.append,
             decoder=dependencies.decoder,
             phase_name=f"reading {snapshot.id}",
+            restart=plain.clear,
         )
         with boltdb.open_versions(plain.path) as versions:
             yield OpenDatabase(versions, str(snapshot.id), snapshot.taken_at)

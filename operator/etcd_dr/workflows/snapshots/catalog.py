@@ -20,26 +20,31 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import partial
 
 from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.copies.catalog import combine_catalogs
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import (
     Catalog,
     RecoveredSnapshot,
     RemovedSnapshot,
+    StoreCatalog,
     VanishedSnapshot,
     expired_external_backups,
     oldest_first,
 )
 from etcd_dr.domain.snapshots.manifest import EarlierSnapshot
-from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotLocation
 from etcd_dr.errors import (
+    Failure,
     ManifestInvalid,
     StoreError,
     StoreUnreachable,
 )
 from etcd_dr.workflows.archive import Archive, RecordReader, read_unreferenced_snapshots
+from etcd_dr.workflows.fallback import read_all_stores
 from etcd_dr.workflows.snapshots.folders import (
     FolderEntry,
     FolderReader,
@@ -76,8 +81,21 @@ def read_catalog(
     - `extends_index` adds the records to the catalog index, which uses 90% less memory and can be saved to the store.
       Use this option in long-running processes.
 
-    Raises StoreError if the store cannot be listed, or if none of the listed records can be fetched.
+    Raises StoreError if the store cannot be listed, or if none of the listed records can be fetched. If the archive
+    has copies, the stores are read in parallel and combined, and an error is raised only if all of them fail.
     """
+    if archive.copies:
+        read = partial(
+            read_catalog,
+            newest=newest,
+            with_verifications=with_verifications,
+            with_expired=with_expired,
+            with_recoveries=with_recoveries,
+            with_hidden=with_hidden,
+            extends_index=extends_index,
+            choose=choose,
+        )
+        return _read_combined(archive, read, newest=newest)
     now = archive.context.clock.now()
     folders, unreadable = list_folders(archive)
     committed = [folder for folder in folders if folder.manifest is not None]
@@ -123,6 +141,23 @@ def read_catalog(
         recovered=_read_last_recovery(archive) if with_recoveries else None,
     )
     return with_hidden_snapshots(archive, catalog, folders) if with_hidden else catalog
+
+
+def _read_combined(archive: Archive, read: Callable[[Archive], Catalog], *, newest: int | None) -> Catalog:
+    stores = []
+    for result in read_all_stores(archive, read, description="the list of snapshots"):
+        store = result.archive
+        failure = Failure.of(result.error) if result.error is not None else None
+        stores.append(StoreCatalog(store.name, store.store.url(store.layout.root), result.value, failure))
+    catalog = combine_catalogs(stores, now=archive.context.clock.now())
+    for store in archive.per_store:
+        undamaged = SnapshotLocation(store.name)
+        store.availability.snapshot_ids = frozenset(
+            snapshot.summary.id for snapshot in catalog.all_snapshots if undamaged in snapshot.locations
+        )
+    if newest is None:
+        return catalog
+    return replace(catalog, snapshots=catalog.snapshots[max(0, len(catalog.snapshots) - newest) :])
 
 
 def _read_entries(reader: FolderReader, folders: list[SnapshotFolder]) -> list[FolderEntry]:

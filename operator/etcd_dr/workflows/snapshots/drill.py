@@ -13,6 +13,9 @@ on that result. If step 6 fails, the failure is recorded in `drill.moment`, and 
 
 The drill's files are always removed. If a problem is unrelated to the snapshot, such as a missing key or a full disk,
 an error is raised and no result is recorded.
+
+If the cluster has several stores, damaged or missing data is recorded as a failed `stored` result in the affected store.
+It is never recorded as a failed `restorable` result, which would also apply to the undamaged copies.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.versions import server_version
-from etcd_dr.domain.snapshots.manifest import KeyFileTrial
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
     DrillCheck,
@@ -49,11 +52,20 @@ from etcd_dr.domain.snapshots.verification import (
     drill_record,
 )
 from etcd_dr.domain.text import collapse_whitespace
-from etcd_dr.errors import EtcdError, MemberUnreachable, ObjectMissing, RevisionUnavailable, SnapshotDamaged, StoreError
+from etcd_dr.errors import (
+    EtcdError,
+    ManifestInvalid,
+    MemberUnreachable,
+    ObjectMissing,
+    RevisionUnavailable,
+    SnapshotDamaged,
+    StoreError,
+)
 from etcd_dr.ports.context import Phase
 from etcd_dr.ports.etcd import EtcdLogin
 from etcd_dr.ports.files import FileSink, ScratchDirectories
 from etcd_dr.ports.programs import MemberHost
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.build import (
     ApplyChangesDependencies,
     RestorePointFile,
@@ -61,13 +73,14 @@ from etcd_dr.workflows.changes.build import (
     estimate_database_bytes,
 )
 from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS
+from etcd_dr.workflows.fallback import call_store
 from etcd_dr.workflows.snapshots.bump_revision import SingleMemberRestoreDependencies, restore_single_member
 from etcd_dr.workflows.snapshots.commit import record_verifications
 from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
 from etcd_dr.workflows.snapshots.member_comparison import MemberComparison
-from etcd_dr.workflows.transfer import fetch_snapshot
+from etcd_dr.workflows.transfer import ReadBackResult, fetch_snapshot
 
 _MEMBER = "drill"
 _CALL_SECONDS = 60.0
@@ -132,15 +145,28 @@ def drill_restore(
     restore_point: DrillRestorePoint | None = None,
     record: bool = True,
     server: EtcdVersion | None = None,
+    has_other_stores: bool = False,
 ) -> DrillOutcome:
     """Run a restore drill on a snapshot.
 
     `objective` is the recovery time objective (RTO). `scratch` is an unencrypted local copy to use instead of
     downloading the snapshot. If `server` is set, the drill uses that etcd version, and the result is never stored.
+    Set `has_other_stores` if the cluster has stores that the archive does not include.
     """
     release = server or server_version(snapshot.manifest)
-    drill = _Drill(snapshot, dependencies, settings, release, objective, scratch, restore_point)
-    return drill.run(record=record and server is None)
+    has_copies = has_other_stores or bool(dependencies.archive.copies)
+    drill = _Drill(
+        snapshot,
+        dependencies,
+        settings,
+        release,
+        objective,
+        scratch,
+        restore_point,
+        record and server is None,
+        has_copies,
+    )
+    return drill.run()
 
 
 class _DrillCheckFailed(Exception):
@@ -160,6 +186,10 @@ class _Drill:
     objective: timedelta | None
     scratch: Path | None
     restore_point: DrillRestorePoint | None
+    records_results: bool
+    has_copies: bool
+    damaged_stores: set[str] = field(default_factory=set)
+    damage_record_error: StoreError | None = None
     phases: list[Phase] = field(default_factory=list)
     checks: list[DrillCheck] = field(default_factory=list)
     restored_with: str = ""
@@ -169,7 +199,7 @@ class _Drill:
     expects: Expectations | None = None
     restore_point_result: PointInTimeDrillResult | None = None
 
-    def run(self, *, record: bool) -> DrillOutcome:
+    def run(self) -> DrillOutcome:
         dependencies = self.dependencies
         clock = self.dependencies.context.clock
         started = clock.monotonic()
@@ -202,11 +232,40 @@ class _Drill:
             except _DrillCheckFailed as failure:
                 self.checks.append(failure.check)
         outcome = self._outcome(clock.monotonic() - started)
-        if record:
-            store_error = record_verifications(dependencies.archive, self.snapshot.id, [outcome.verification])
-            outcome = replace(outcome, store_error=store_error)
+        if self.records_results:
+            outcome = replace(outcome, store_error=self._store_result(outcome.verification))
         self._log_outcome(outcome)
         return outcome
+
+    def _store_result(self, verification: Verification) -> StoreError | None:
+        archive = self.dependencies.archive
+        if not self.has_copies:
+            return record_verifications(archive, self.snapshot.id, [verification])
+        if len(self.damaged_stores) == len(archive.per_store):
+            return self.damage_record_error
+        errors = []
+        for store in sorted(archive.per_store, key=lambda store: store.name in self.damaged_stores):
+            try:
+                call_store(store, lambda store: _record_with_snapshot(store, self.snapshot.manifest, verification))
+            except StoreError as error:
+                errors.append(error)
+            else:
+                return None
+        return min(errors, key=lambda error: isinstance(error, ObjectMissing))
+
+    def _store_damage(self, store: Archive, result: ReadBackResult) -> None:
+        self.damaged_stores.add(store.name)
+        if not (self.has_copies and self.records_results):
+            return
+        try:
+            _record_with_snapshot(store, self.snapshot.manifest, result.to_verification(at=store.context.clock.now()))
+        except ObjectMissing:
+            pass  # The store has not received the snapshot yet, or has pruned it.
+        except StoreError as error:
+            self.damage_record_error = error
+            store.emit(
+                "drill.damage_not_recorded", level="warning", snapshot_id=str(self.snapshot.id), reason=str(error)
+            )
 
     def _record_pass(self, name: str, detail: str) -> None:
         self.checks.append(DrillCheck(name, detail, passed=True))
@@ -222,6 +281,7 @@ class _Drill:
                 destination,
                 decoder=dependencies.decoder,
                 files=dependencies.files,
+                on_damage=self._store_damage,
             )
         except (SnapshotDamaged, ObjectMissing) as error:
             raise _DrillCheckFailed("stored", error.message) from error
@@ -405,6 +465,19 @@ class _Drill:
             duration_seconds=round(outcome.duration_seconds, 3),
             **{f"{name}_seconds": seconds for name, seconds in outcome.record.phases.items()},
         )
+
+
+def _record_with_snapshot(store: Archive, manifest: Manifest, verification: Verification) -> None:
+    """Write a verification result to one store. Raises ObjectMissing if that store does not hold the snapshot."""
+    key = store.layout.manifest(manifest.snapshot_id)
+    try:
+        is_same = store.read(Manifest, key).record.stored_digest == manifest.stored_digest
+    except ManifestInvalid:
+        is_same = False
+    if not is_same:
+        raise ObjectMissing("the manifest is invalid or describes different data", subject=store.store.url(key))
+    if (error := record_verifications(store, manifest.snapshot_id, [verification])) is not None:
+        raise error
 
 
 def _compare_with_next(

@@ -1,0 +1,153 @@
+"""Combines the catalogs of a cluster's stores into one catalog.
+
+- The first store that has a trusted manifest defines a snapshot. An untrusted or different manifest with the same ID
+  counts as a damaged copy, and contributes only its pin.
+- Missing data, a wrong size and a `stored` result describe one store. Results at the other levels describe the
+  snapshot's content, so the newest result in any store applies.
+- A snapshot is reported as vanished, hidden, unreadable or incomplete only if no readable store can provide it.
+
+Only summaries are compared, because parsing 10,000 manifests takes seconds.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from operator import attrgetter
+
+from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, UnreadableEntry, oldest_first
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot, SnapshotLocation, SnapshotRecords
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult, newest_by_level
+
+
+def combine_catalogs(stores: Sequence[StoreCatalog], *, now: datetime) -> Catalog:
+    """Return a catalog with the best instance of each snapshot. At least one store must have a catalog."""
+    catalogs = {store.name: store.catalog for store in stores if store.catalog is not None}
+    if not catalogs:
+        raise ValueError("at least one store must have a catalog")
+    snapshots = oldest_first(_combine_snapshots(catalogs), now=now)
+    trusted = tuple(snapshot for snapshot in snapshots if snapshot.signature.is_acceptable)
+    trusted_ids = {snapshot.summary.id for snapshot in trusted}
+    committed_ids = {snapshot.summary.id for snapshot in snapshots}
+
+    readable = list(catalogs.values())
+    uncommitted = {entry.name: entry for catalog in readable for entry in catalog.uncommitted}
+    vanished = {entry.snapshot_id: entry for catalog in readable for entry in catalog.vanished}
+    hidden = {entry.snapshot_id: entry for catalog in readable for entry in catalog.hidden}
+    visible_ids = set[str]().union(*map(_visible_ids, readable)) if hidden else set()
+    recoveries = [catalog.recovered for catalog in readable if catalog.recovered is not None]
+    return Catalog(
+        cluster=readable[0].cluster,
+        snapshots=trusted,
+        unsigned=tuple(snapshot for snapshot in snapshots if not snapshot.signature.is_acceptable),
+        unreadable=_unreadable_entries(catalogs, trusted_ids),
+        uncommitted=tuple(uncommitted[name] for name in sorted(uncommitted.keys() - committed_ids)),
+        vanished=tuple(vanished[name] for name in sorted(vanished.keys() - trusted_ids)),
+        hidden=tuple(hidden[name] for name in sorted(hidden.keys() - visible_ids)),
+        hidden_check_failure=next(filter(None, (catalog.hidden_check_failure for catalog in readable)), None),
+        recovered=max(recoveries, key=attrgetter("at"), default=None),
+        stores=tuple(stores),
+    )
+
+
+def _visible_ids(catalog: Catalog) -> set[str]:
+    undamaged = {snapshot.summary.id for snapshot in catalog.snapshots if not snapshot.is_damaged}
+    return undamaged - {entry.snapshot_id for entry in catalog.hidden}
+
+
+def _unreadable_entries(catalogs: Mapping[str, Catalog], trusted_ids: Collection[str]) -> tuple[UnreadableEntry, ...]:
+    entries = []
+    for store, catalog in catalogs.items():
+        entries += [
+            replace(entry, reason=f"{entry.reason} (store {store})")
+            for entry in catalog.unreadable
+            if entry.name not in trusted_ids
+        ]
+    return tuple(entries)
+
+
+def _combine_snapshots(catalogs: Mapping[str, Catalog]) -> list[Snapshot]:
+    by_id: defaultdict[str, dict[str, Snapshot | UnreadableEntry]] = defaultdict(dict)
+    for store, catalog in catalogs.items():
+        for entry in catalog.unreadable:
+            by_id[entry.name][store] = entry
+        for snapshot in (*catalog.snapshots, *catalog.unsigned):
+            by_id[snapshot.summary.id][store] = snapshot
+    return list(filter(None, map(_combine_instances, by_id.values())))
+
+
+def _combine_instances(by_store: Mapping[str, Snapshot | UnreadableEntry]) -> Snapshot | None:
+    instances = [instance for instance in by_store.values() if isinstance(instance, Snapshot)]
+    if not instances:
+        return None
+    reference = next((instance for instance in instances if instance.signature.is_acceptable), instances[0])
+    matching = [instance for instance in instances if not _describe_mismatch(instance, reference)]
+    best = _with_newest_results(max(matching, key=_storage_rank), matching)
+
+    locations = []
+    for store, instance in by_store.items():
+        if isinstance(instance, UnreadableEntry):
+            damage = f"cannot read the manifest: {instance.reason}"
+        else:
+            damage = _describe_mismatch(instance, reference) or _storage_damage(instance) or best.damage
+        locations.append(SnapshotLocation(store, damage))
+    pins = [instance.pin for instance in (*matching, *instances) if instance.pin is not None]
+    pin = max(pins, key=lambda pin: pin.fall is not None, default=None)  # Keep the evidence of a mass deletion.
+    return replace(best, pin=pin, locations=tuple(locations))
+
+
+def _describe_mismatch(instance: Snapshot, reference: Snapshot) -> str:
+    if instance is reference:
+        return ""
+    if reference.signature.is_acceptable and not instance.signature.is_acceptable:
+        return f"the manifest has no trusted signature: {instance.signature.summary}"
+    if instance.summary._replace(verifications=reference.summary.verifications) != reference.summary:
+        return "the manifest differs from the manifest in another store"
+    return ""
+
+
+def _read_back_result(instance: Snapshot) -> VerificationResult | None:
+    stored = instance.newest_results.get(VerificationLevel.STORED)
+    return stored.result if stored is not None else None
+
+
+def _storage_damage(instance: Snapshot) -> str:
+    is_damaged = instance.data is not DataPresence.PRESENT or _read_back_result(instance) is VerificationResult.FAILED
+    return instance.damage if is_damaged else ""
+
+
+def _storage_rank(instance: Snapshot) -> tuple[bool, bool]:
+    return not _storage_damage(instance), _read_back_result(instance) is VerificationResult.PASSED
+
+
+def _with_newest_results(best: Snapshot, instances: Sequence[Snapshot]) -> Snapshot:
+    """Add the newer results about the snapshot's content that only other stores have."""
+    for other in instances:
+        if other.summary.verifications == best.summary.verifications:
+            continue
+        has_damaged_bytes = _read_back_result(other) is VerificationResult.FAILED
+        for level, result in other.newest_results.items():
+            # A failure in a store with damaged bytes is no evidence against the undamaged copies.
+            if level is VerificationLevel.STORED or (has_damaged_bytes and not result.passed):
+                continue
+            current = best.newest_results.get(level)
+            if current is None or newest_by_level([result, current])[level] != current:
+                results = sorted((*best.summary.verifications, result), key=attrgetter("at"))
+                summary = best.summary._replace(verifications=tuple(results))
+                best = replace(best, summary=summary, records=_ExtendedRecords(best, other, level))
+    return best
+
+
+@dataclass(frozen=True, slots=True)
+class _ExtendedRecords:
+    """A `RecordSource` for the records of `base`, plus the newest result that `other` has at `level`."""
+
+    base: Snapshot
+    other: Snapshot
+    level: VerificationLevel
+
+    def load(self) -> SnapshotRecords:
+        results = (*self.base.verifications, self.other.newest_verifications[self.level])
+        return SnapshotRecords(manifest=self.base.manifest, proofs=tuple(sorted(results, key=attrgetter("at"))))
