@@ -1,0 +1,266 @@
+"""Implements `ObjectStore` for a bucket in Google Cloud Storage."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import threading
+import uuid
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from datetime import timedelta
+from functools import partial
+from typing import Any
+
+from google.auth.credentials import AnonymousCredentials
+from google.cloud.storage import Blob, Bucket
+
+from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_key, validate_prefix
+from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
+from etcd_dr.adapters.stores.errors import object_exists_error, object_too_large_error
+from etcd_dr.adapters.stores.gcs.client import GcsClient, GcsRequestOptions
+from etcd_dr.adapters.stores.gcs.credentials import make_signing_credentials
+from etcd_dr.adapters.stores.gcs.download import GcsDownload
+from etcd_dr.adapters.stores.gcs.failures import LIBRARY_ERRORS
+from etcd_dr.adapters.stores.gcs.upload import GcsUpload, GcsUploadPipe
+from etcd_dr.adapters.stores.probe import probe_guarantees, probe_key
+from etcd_dr.config.stores import GcsSection
+from etcd_dr.domain.timestamps import format_rfc3339_exact
+from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreMisconfigured
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
+from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
+
+_WRITE_ID_KEY = "etcd-dr-write"
+_LISTING_FIELDS = "kind,nextPageToken,prefixes,items(name,size,timeCreated)"
+_MAX_SIGNED_URL_LIFETIME = timedelta(days=7)
+
+
+class GcsObjectStore:
+    """The constructor validates the files that the configuration refers to, but it makes no network requests."""
+
+    signatures: Signatures = NO_SIGNATURES
+
+    def __init__(
+        self, section: GcsSection, *, prefix: str, context: Context, allow_empty_segments: bool = False
+    ) -> None:
+        self._section = section
+        self._folder = f"{prefix.removesuffix('/')}/" if prefix else ""
+        self._context = context
+        self._allow_empty_segments = allow_empty_segments
+        self._client = GcsClient(section, folder=self._folder, context=context)
+        self._bucket = self._client.bucket
+        self._call_options = self._client.call_options
+        self._probe_lock = threading.Lock()
+        self._guarantees: StoreGuarantees | None = None
+
+    def url(self, key: str = "") -> str:
+        return self._client.url(key)
+
+    def guarantees(self) -> StoreGuarantees:
+        with self._probe_lock:
+            if self._guarantees is None:
+                self._client.check_bucket()  # invalid credentials must not be reported as read-only
+                has_lock, lock_detail = _describe_locking(self._read_bucket())
+                self._guarantees = probe_guarantees(
+                    probe_key(self._folder, self._context.tokens),
+                    create=partial(self._write, data=b"etcd-dr probe\n", if_absent=True, options=self._call_options),
+                    delete=self._delete,
+                    object_lock=has_lock,
+                    lock_detail=lock_detail,
+                )
+            return self._guarantees
+
+    def advice(self) -> str:
+        """Return a warning if the bucket keeps deleted objects indefinitely as noncurrent versions."""
+        try:
+            bucket = self._read_bucket()
+        except StoreMisconfigured:
+            return ""
+        if bucket is None or not bucket.versioning_enabled:
+            return ""
+        if any(_deletes_noncurrent_versions(rule, self._folder) for rule in bucket.lifecycle_rules):
+            return ""
+        scope = {"matchesPrefix": [self._folder]} if self._folder else {}
+        rule = {"action": {"type": "Delete"}, "condition": {"daysSinceNoncurrentTime": 7, **scope}}
+        return (
+            "versioning is enabled, but no lifecycle rule deletes noncurrent versions. Snapshots deleted by the "
+            "retention policy still incur storage costs. Add this rule to the bucket's existing lifecycle rules: "
+            f"{json.dumps(rule)}"
+        )
+
+    def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
+        return self._write(self._validate_key(key), bytes(body), if_absent=if_absent, options=self._call_options)
+
+    def check_writable(self, key: str) -> None:
+        """Start a resumable upload and cancel it. This requires write access, but creates no object."""
+        blob = self._bucket.blob(self._validate_key(key))
+        with self._client.translate_errors(key, is_bucket_request=True):
+            session_url = blob.create_resumable_upload_session(**self._call_options)
+        with suppress(*LIBRARY_ERRORS):  # an unused session expires
+            self._client.session.delete(session_url, timeout=self._call_options["timeout"])
+
+    def begin_upload(self, key: str) -> GcsUpload:
+        send = partial(self._write, self._validate_key(key), if_absent=True, options=self._client.transfer_options)
+        return GcsUpload(send, url=self.url(key), part_size_bytes=self._section.part_size_bytes, context=self._context)
+
+    def get(self, key: str, *, limit_bytes: int) -> bytes:
+        with closing(GcsDownload(self._client, self._validate_key(key), self._call_options)) as download:
+            if download.size_bytes > limit_bytes:
+                raise object_too_large_error(self.url(key), size_bytes=download.size_bytes, limit_bytes=limit_bytes)
+            return b"".join(download.chunks())
+
+    @contextmanager
+    def read(self, key: str) -> Iterator[Iterator[bytes]]:
+        with closing(GcsDownload(self._client, self._validate_key(key), self._client.transfer_options)) as download:
+            yield download.chunks()
+
+    def head(self, key: str) -> StoreEntry:
+        return _to_entry(self._read_metadata(self._validate_key(key)))
+
+    def presign(self, key: str, *, seconds: int) -> PresignedUrl:
+        blob = self._bucket.blob(self._validate_key(key))
+        ca_bundle = read_ca_bundle(self._client.transport.ca_file)
+        with self._client.translate_errors(key):
+            credentials = self._client.current_credentials()
+            if isinstance(credentials, AnonymousCredentials):
+                return PresignedUrl(self._client.media_url(key), ca_bundle)
+            request = partial(self._client.token_request, timeout=self._call_options["timeout"])
+            url = blob.generate_signed_url(
+                version="v4",
+                expiration=min(timedelta(seconds=seconds), _MAX_SIGNED_URL_LIFETIME),
+                credentials=make_signing_credentials(credentials, request, url=self.url(key)),
+            )
+        return PresignedUrl(url, ca_bundle)
+
+    def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
+        for page in self._list_pages(validate_prefix(prefix, store=self.url())):
+            for blob in page:
+                if is_valid_key(blob.name, allow_empty_segments=self._allow_empty_segments):
+                    yield StoreEntry(blob.name, blob.size or 0, blob.time_created)
+                elif on_omitted is not None and not blob.name.endswith("/"):  # a folder marker is not a file
+                    on_omitted(blob.name)
+
+    def list_folders(self, prefix: str) -> Iterator[str]:
+        for page in self._list_pages(validate_folder(prefix, store=self.url()), delimiter="/"):
+            names = (folder.removeprefix(prefix).removesuffix("/") for folder in page.prefixes)
+            yield from filter(is_valid_segment, names)
+
+    def delete(self, key: str) -> None:
+        self._delete(self._validate_key(key))
+
+    def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
+        """Yield nothing. Cloud Storage cannot list resumable uploads, and it discards them after a week."""
+        validate_prefix(prefix, store=self.url())
+        yield from ()
+
+    def abort_unfinished(self, upload: UnfinishedUpload) -> None:
+        """Do nothing, because this store never reports unfinished uploads."""
+
+    def close(self) -> None:
+        self._client.session.close()
+
+    def _validate_key(self, key: str) -> str:
+        return validate_key(key, store=self.url(), allow_empty_segments=self._allow_empty_segments)
+
+    def _list_pages(self, prefix: str, *, delimiter: str | None = None) -> Iterator[Any]:
+        with self._client.translate_errors(prefix, is_bucket_request=True):
+            yield from self._bucket.list_blobs(
+                prefix=prefix, delimiter=delimiter, fields=_LISTING_FIELDS, **self._call_options
+            ).pages
+
+    def _read_bucket(self) -> Bucket | None:
+        """Return the bucket's settings, or None if access to them is denied."""
+        with suppress(StoreDenied), self._client.translate_errors("", is_bucket_request=True):
+            return self._bucket.client.get_bucket(self._section.bucket, **self._call_options)
+        return None
+
+    def _read_metadata(self, key: str) -> Blob:
+        blob = self._bucket.blob(key)
+        with self._client.translate_errors(key):
+            blob.reload(**self._call_options)
+        return blob
+
+    def _write(
+        self, key: str, data: bytes | GcsUploadPipe, *, if_absent: bool, options: GcsRequestOptions
+    ) -> StoreEntry:
+        write_id = uuid.uuid4().hex
+        blob = self._bucket.blob(key, chunk_size=self._section.part_size_bytes)
+        blob.metadata = {_WRITE_ID_KEY: write_id}
+        upload = blob.upload_from_string if isinstance(data, bytes) else blob.upload_from_file
+        generation = 0 if if_absent else None
+        try:
+            with self._client.translate_errors(key):
+                upload(data, content_type="application/octet-stream", if_generation_match=generation, **options)
+        except StoreError as error:
+            if not _is_conflict(error):
+                raise
+            # If a response was lost, the retry conflicts with the object that the first attempt created.
+            with suppress(ObjectMissing):
+                existing = self._read_metadata(key)
+                if (existing.metadata or {}).get(_WRITE_ID_KEY) == write_id:
+                    return _to_entry(existing)
+            if if_absent:
+                raise object_exists_error(self.url(key)) from error
+            raise
+        return _to_entry(blob)
+
+    def _delete(self, key: str) -> None:
+        # The precondition prevents a retry from deleting a newer object, such as another process's lock. Specifying
+        # `generation` instead would bypass versioning.
+        with suppress(ObjectMissing, ObjectExists):
+            blob = self._read_metadata(key)
+            self._raise_if_locked(blob)
+            with self._client.translate_errors(key):
+                self._bucket.delete_blob(key, if_generation_match=blob.generation, **self._call_options)
+
+    def _raise_if_locked(self, blob: Blob) -> None:
+        url = self.url(blob.name)
+        if blob.temporary_hold or blob.event_based_hold:
+            kind = "temporary" if blob.temporary_hold else "event-based"
+            raise ObjectLocked(
+                f"the object is under a hold ({kind})",
+                subject=url,
+                next_step=hint(
+                    "If you are authorized to do so, release the hold first:",
+                    ShellCommand(f"gcloud storage objects update {shlex.quote(url)} --no-{kind}-hold"),
+                ),
+                context={"legal_hold": True},
+            )
+        until = _to_entry(blob).locked_until
+        if until is not None and until > self._context.clock.now():
+            raise ObjectLocked(
+                f"the object is locked until {until:%Y-%m-%d %H:%M} UTC",
+                subject=url,
+                next_step="No action is required. The first retention run after the lock expires will delete the "
+                "object.",
+                context={"locked_until": format_rfc3339_exact(until)},
+            )
+
+
+def _to_entry(blob: Blob) -> StoreEntry:
+    """Convert object metadata. The creation time is used, because `updated` also changes if a hold is set."""
+    retention_times = filter(None, (blob.retention_expiration_time, blob.retention.retain_until_time))
+    return StoreEntry(blob.name, blob.size or 0, blob.time_created, max(retention_times, default=None))
+
+
+def _is_conflict(error: StoreError) -> bool:
+    """Return whether a write failed because the object exists. Replacing an object requires permission to delete it."""
+    return isinstance(error, ObjectExists | ObjectLocked) or error.context.get("action") == "storage.objects.delete"
+
+
+def _describe_locking(bucket: Bucket | None) -> tuple[bool, str]:
+    if bucket is None:
+        return False, "the bucket's retention policy is unknown because these credentials lack storage.buckets.get"
+    if bucket.retention_period:
+        return True, "the bucket has a retention policy"
+    if bucket.default_event_based_hold:
+        return True, "the bucket places a hold on new objects"
+    return False, "the bucket has no retention policy"
+
+
+def _deletes_noncurrent_versions(rule: Mapping[str, Any], folder: str) -> bool:
+    condition = rule["condition"]
+    covers_folder = folder.startswith(tuple(condition.get("matchesPrefix", [""]))) and "matchesSuffix" not in condition
+    return rule["action"]["type"] == "Delete" and covers_folder and not condition.get("isLive")
