@@ -23,7 +23,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import fields
+from dataclasses import fields, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, TypeVar
@@ -31,6 +31,7 @@ from typing import Any, TypeVar
 from pydantic import BaseModel, ValidationError
 
 from etcd_dr.config import PODS_VARIABLES
+from etcd_dr.config.chart_credentials import missing_credentials_error
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.connections import (
     ControlPlaneSection,
@@ -43,7 +44,7 @@ from etcd_dr.config.connections import (
 )
 from etcd_dr.config.durations import parse_duration
 from etcd_dr.config.fields import STRAY_CHARACTERS, format_field_errors
-from etcd_dr.config.helm_values import has_aws_credentials
+from etcd_dr.config.helm_values import ChartSecrets
 from etcd_dr.config.model import Config, EncryptionSection, TrustSection
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores import COMMAND_LINE_STORE_NAME, StoreSection, resolve_store
@@ -126,7 +127,7 @@ def resolve_target(config: Config | None, options: SpecifiedOptions, environment
     if target.store is not None and target.store.note:
         target = target.replace(notes=(*target.notes, target.store.note))
     if target.chart_secrets is not None:
-        target = _with_credentials_check(target, config, environment)
+        target = _with_credentials_check(target, target.chart_secrets, environment)
     return _with_keys(_with_ssh(target, options), options)
 
 
@@ -555,19 +556,18 @@ def _select_one_store(target: Target, section: StoreSection) -> Target:
     return target.replace(copies=(), unselected_stores=unselected, retention=selected.retention)
 
 
-def _with_credentials_check(target: Target, config: Config | None, environment: Mapping[str, str]) -> Target:
-    """Check that S3 credentials are available on this machine.
+def _with_credentials_check(target: Target, secrets: ChartSecrets, environment: Mapping[str, str]) -> Target:
+    """Mark each store whose credentials exist only in a Kubernetes Secret, so that opening it raises an error."""
+    if target.store is None:
+        return target
 
-    If they exist only in the Helm chart's Secret, the returned target is marked so that opening its store raises an
-    error.
-    """
-    secrets = target.chart_secrets
-    store = target.store
-    if config is None or secrets is None or not secrets.store_secret or store not in config.stores:
-        return target
-    if store.s3 is None or store.s3.credential_paths or store.s3.profile or has_aws_credentials(environment):
-        return target
-    return target.replace(store_doubt=secrets.missing_store_credentials())
+    def check(store: ClusterStore) -> ClusterStore:
+        return replace(store, error=store.error or missing_credentials_error(store.section, secrets, environment))
+
+    main, *copies = map(check, target.stores)
+    return target.replace(
+        store_doubt=main.error, copies=tuple(copies), unselected_stores=tuple(map(check, target.unselected_stores))
+    )
 
 
 def _with_ssh(target: Target, options: SpecifiedOptions) -> Target:

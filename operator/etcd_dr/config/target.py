@@ -255,8 +255,8 @@ class Target:
         return _require(
             self.store,
             "no store is configured",
-            "Specify a store with --store /DIRECTORY, --store s3://BUCKET/PREFIX, ETCD_DR_STORE or a configuration "
-            "file (--config).",
+            "Specify a store with --store /DIRECTORY, --store s3://BUCKET/PREFIX (or az:// or gs://), ETCD_DR_STORE "
+            "or a configuration file (--config).",
         )
 
     def require_control_plane(self) -> ControlPlaneSection:

@@ -22,6 +22,12 @@ class CopyDestination:
     policy: RetentionPolicy = field(default_factory=RetentionPolicy)
     changes: ChangesSection | None = None
     requires_trust: bool = False
+    may_claim: bool = True
+    """Whether to copy into a store that has no cluster marker yet.
+
+    Unset it for automatic copies to the main store. Otherwise, a copy that contains another cluster's backups would
+    claim an empty main store, which would then reject this cluster's snapshots.
+    """
 
 
 @dataclass(frozen=True, slots=True)

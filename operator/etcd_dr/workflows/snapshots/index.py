@@ -136,7 +136,7 @@ def store_index(archive: Archive) -> None:
         if index is None or not should_store_index(archive):
             return
         state.unsaved_count = 0  # A failed write is not retried until more entries accumulate.
-    if not _may_store(archive):
+    if not can_write_trusted_records(archive):
         return
     try:
         head = signatures.sign(canonical_json(index.head), record_path=archive.layout.signing_path(key))
@@ -152,16 +152,16 @@ def store_index(archive: Archive) -> None:
 def update_index(archive: Archive) -> None:
     with suppress(EtcdDrError):
         committed = _list_committed(archive)
-        if len(committed) >= UNINDEXED_NEWEST_COUNT + MIN_INDEX_ENTRIES and _may_store(archive):
+        if len(committed) >= UNINDEXED_NEWEST_COUNT + MIN_INDEX_ENTRIES and can_write_trusted_records(archive):
             extend_index(archive, committed, now=archive.context.clock.now())
             store_index(archive)
 
 
-def _may_store(archive: Archive) -> bool:
-    """Return whether this process can write a trusted index without user interaction.
+def can_write_trusted_records(archive: Archive) -> bool:
+    """Return whether this process can write trusted records without user interaction.
 
     If trusted signers are configured, a signing key is required. Hardware security keys cannot be used, because the
-    user would have to touch the device to sign the index.
+    user would have to touch the device for each record.
     """
     signatures = archive.store.signatures
     if signatures.public_key:

@@ -1,0 +1,126 @@
+"""Ensures that objects are copied only between stores that belong to the same cluster.
+
+Two clusters can have the same name. If their snapshots were mixed, each cluster's retention policy would delete the
+other cluster's snapshots, and a recovery could restore the wrong data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import TypeVar
+
+from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint, ClusterMatch
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
+from etcd_dr.errors import ForeignCluster, ManifestInvalid, StoreError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.clusters import load_marker_record
+from etcd_dr.workflows.copies.objects import name_of, path_of, put_verified, reading_source, replace_verified
+from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
+
+_ResultT = TypeVar("_ResultT")
+
+
+@dataclass(frozen=True, slots=True)
+class _Ownership:
+    archive: Archive
+    cluster_ids: frozenset[str] = frozenset()
+    """The IDs in the store's cluster marker, or an empty set if there is no marker."""
+    is_trusted: bool = False
+
+    @classmethod
+    def read(cls, archive: Archive) -> _Ownership:
+        loaded = load_marker_record(archive)
+        if loaded is None:
+            return cls(archive)
+        return cls(archive, frozenset(loaded.record.etcd_cluster_ids), loaded.signature.is_acceptable)
+
+
+def read_sources(
+    sources: Sequence[Archive], read: Callable[[Archive], _ResultT], outcome: CopyOutcome
+) -> list[_ResultT]:
+    """Apply `read` to each source, and add failures to `outcome`. If all sources fail, the first error is raised."""
+    results = []
+    for source in sources:
+        try:
+            results.append(read(source))
+        except (StoreError, ManifestInvalid, ForeignCluster) as error:
+            outcome.source_errors[name_of(source)] = error
+    if sources and not results:
+        raise next(iter(outcome.source_errors.values()))
+    return results
+
+
+def usable_sources(sources: Sequence[Archive], destination: CopyDestination, outcome: CopyOutcome) -> list[Archive]:
+    """Return the reachable sources that belong to the destination's cluster.
+
+    If the destination has no cluster marker, the first source with a marker determines the cluster.
+    """
+    for archive in (destination.archive, *sources):
+        archive.require_single_store()
+    owner = _Ownership.read(destination.archive)
+    if not owner.cluster_ids and not destination.may_claim:
+        return []
+
+    def check(source: Archive) -> Archive:
+        nonlocal owner
+        ownership = _Ownership.read(source)
+        if not owner.cluster_ids:
+            owner = ownership
+        elif ownership.cluster_ids and not ownership.cluster_ids & owner.cluster_ids:
+            ids = " and ".join(", ".join(sorted(side.cluster_ids)) for side in (ownership, owner))
+            raise _foreign_store_error(source, owner.archive, f"etcd clusters ({ids})")
+        return source
+
+    return read_sources(sources, check, outcome)
+
+
+def check_same_data(source: Archive, source_catalog: Catalog, destination: Archive, catalog: Catalog) -> None:
+    """Raise ForeignCluster if two stores contain only snapshots of different Kubernetes clusters.
+
+    The markers cannot detect this case, because clusters with the same member URLs have the same etcd cluster ID.
+    """
+    ids = {snapshot.summary.id for snapshot in catalog.snapshots}
+    if any(snapshot.summary.id in ids for snapshot in source_catalog.snapshots):
+        return
+    expected = _fingerprint(catalog)
+    actual = _fingerprint(source_catalog)
+    if expected is None or actual is None:
+        return
+    if expected.compare(actual, cluster=catalog.cluster, records_at=lambda _: {}) is ClusterMatch.DIFFERENT:
+        raise _foreign_store_error(source, destination, "Kubernetes clusters")
+
+
+def _fingerprint(catalog: Catalog) -> ClusterFingerprint | None:
+    return catalog.newest.content if catalog.newest is not None else None
+
+
+def copy_marker(source: Archive, destination: Archive) -> bool:
+    """Copy the cluster marker if the destination has none, or if the source's marker extends it. Return True if so."""
+    current = _Ownership.read(destination)
+    with reading_source():
+        offered = _Ownership.read(source)
+        adds_ids = offered.cluster_ids > current.cluster_ids and (offered.is_trusted or not current.is_trusted)
+        adds_trust = offered.cluster_ids == current.cluster_ids and offered.is_trusted and not current.is_trusted
+        if not (adds_ids or adds_trust):
+            return False
+        body = source.store.get(source.layout.marker, limit_bytes=MAX_MANIFEST_BYTES)
+    write = replace_verified if current.cluster_ids else put_verified
+    write(destination, path_of(source, source.layout.marker), body)
+    return True
+
+
+def _foreign_store_error(source: Archive, other: Archive, kind: str) -> ForeignCluster:
+    return ForeignCluster(
+        f"cannot copy between the stores {name_of(source)} and {name_of(other)}, because they contain backups of "
+        f"different {kind}",
+        subject=f"cluster {source.cluster}",
+        next_step=hint(
+            "If two clusters have the same name, configure a different prefix for each cluster. If you restored the "
+            "cluster manually, its ID has changed. In that case, save a snapshot to the store that has the old ID. "
+            "The command checks that the data matches, and then records the new ID:",
+            ShellCommand("etcd-dr snapshot save --store STORE"),
+        ),
+    )
