@@ -18,6 +18,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypedDict
 
+from google.api_core.exceptions import from_http_status
 from google.api_core.retry import Retry
 from google.auth.credentials import AnonymousCredentials
 from google.auth.transport.requests import AuthorizedSession, Request
@@ -72,8 +73,11 @@ class _GcsSession(AuthorizedSession):
         self.has_responded = True
         if response.status_code < 500:
             self.is_in_outage = False
-        # The SDK would treat any JSON object as an empty listing.
-        is_resource = response.request.method == "GET" and response.ok and not options.get("stream")
+        if not response.ok:  # the SDK's own error parser crashes on JSON in another format, such as a proxy's
+            raise from_http_status(response.status_code, response.text, response=response)
+        # The SDK would accept any JSON object as an empty listing or as a completed write.
+        is_transfer = options.get("stream") or "Location" in response.headers
+        is_resource = response.status_code == 200 and response.request.method != "DELETE" and not is_transfer
         if is_resource and b'"storage#' not in response.content:
             raise ValueError("the response is not from Cloud Storage")
         return response

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from google.api_core.exceptions import from_http_response
-
 from etcd_dr.adapters.stores.errors import object_replaced_error
 from etcd_dr.adapters.stores.gcs.client import GcsClient, GcsRequestOptions
 from etcd_dr.errors import ObjectMissing, StoreUnreachable
@@ -50,16 +48,13 @@ class GcsDownload:
         headers = {"Accept-Encoding": "gzip"}  # otherwise, the store decompresses objects with that Content-Encoding
         if self._position:
             headers["Range"] = f"bytes={self._position}-"
-        response = self._client.session.get(
+        return self._client.session.get(
             self._client.media_url(self._key),
             params={"generation": generation},
             headers=headers,
             stream=True,
             timeout=self._options["timeout"],
         )
-        if not response.ok:
-            raise from_http_response(response)
-        return response
 
     def _read_chunk(self) -> bytes:
         if self._response.raw.closed:  # urllib3 closes the response after an error

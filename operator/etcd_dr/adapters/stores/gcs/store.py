@@ -8,7 +8,7 @@ import threading
 import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -241,7 +241,9 @@ class GcsObjectStore:
 
 def _to_entry(blob: Blob) -> StoreEntry:
     """Convert object metadata. The creation time is used, because `updated` also changes if a hold is set."""
-    retention_times = filter(None, (blob.retention_expiration_time, blob.retention.retain_until_time))
+    resource = blob._properties  # noqa: SLF001 - the SDK's accessors cannot parse a time with a UTC offset
+    timestamps = (resource.get("retentionExpirationTime"), (resource.get("retention") or {}).get("retainUntilTime"))
+    retention_times = [datetime.fromisoformat(timestamp).astimezone(UTC) for timestamp in timestamps if timestamp]
     return StoreEntry(blob.name, blob.size or 0, blob.time_created, max(retention_times, default=None))
 
 
