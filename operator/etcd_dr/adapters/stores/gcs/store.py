@@ -194,14 +194,14 @@ class GcsObjectStore:
             with self._client.translate_errors(key):
                 upload(data, content_type="application/octet-stream", if_generation_match=generation, **options)
         except StoreError as error:
-            if not _is_conflict(error):
+            if not _is_conflict(error) and error.context.get("status") not in (404, 410):
                 raise
-            # If a response was lost, the retry conflicts with the object that the first attempt created.
+            # If a response was lost, the retry finds that the object exists or that the upload has ended.
             with suppress(ObjectMissing):
                 existing = self._read_metadata(key)
                 if (existing.metadata or {}).get(_WRITE_ID_KEY) == write_id:
                     return _to_entry(existing)
-            if if_absent:
+            if if_absent and _is_conflict(error):
                 raise object_exists_error(self.url(key)) from error
             raise
         return _to_entry(blob)
