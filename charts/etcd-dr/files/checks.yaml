@@ -528,10 +528,13 @@ config:
     azure:
       container: azure_container
       account: azure_account
+      endpoint: server
       ca_file: file
       account_key_file: file
       sas_token_file: file
       connection_string_file: file
+      connect_timeout: positive_duration
+      read_timeout: positive_duration
       call_timeout: positive_duration
       ties:
       - when:
@@ -556,8 +559,12 @@ config:
         mistake: has parameters or credentials in endpoint; remove them, and use sas_token_file or connection_string_file
     gcs:
       bucket: gcs_bucket
+      endpoint: server
       ca_file: file
       credentials_file: file
+      connect_timeout: positive_duration
+      read_timeout: positive_duration
+      retry_timeout: positive_duration
       call_timeout: positive_duration
     directory:
       path: file

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from etcd_dr.errors import ConfigError, StoreMisconfigured
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.errors import ConfigError
+from etcd_dr.hints import hint
 
 CHART_SECRETS = "chart_secrets"
 """The key under which the `ChartSecrets` object is stored in pydantic's validation context."""
@@ -43,15 +43,6 @@ _CHART_NAME = "etcd-dr"
 _MOUNTED_DIRECTORY = "/etc/etcd-dr/"
 _SHARED_MOUNT_DIRECTORY = "/etc/etcd-dr/store/"
 _TLS_KEYS = ("cacert", "cert", "key")
-_CREDENTIAL_VARIABLES = (
-    "AWS_ACCESS_KEY_ID",
-    "AWS_PROFILE",
-    "AWS_CONFIG_FILE",
-    "AWS_SHARED_CREDENTIALS_FILE",
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-)
 _STORE_VARIABLES: dict[str, dict[str, tuple[str, ...]]] = {
     "s3": {"endpoint": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"), "region": ("AWS_REGION", "AWS_DEFAULT_REGION")},
     "azure": {"account": ("AZURE_STORAGE_ACCOUNT",)},
@@ -80,21 +71,9 @@ class ChartSecrets:
     """
 
     file: str
-    store_secret: str = ""
     etcd_source: str = ""
     stores: Mapping[str, StoreSecret] = field(default_factory=dict, hash=False)
     """The Secret of each store other than directories, by store name."""
-
-    def missing_store_credentials(self) -> StoreMisconfigured:
-        return StoreMisconfigured(
-            f"the store's credentials are in the Secret {self.store_secret}, not in this file",
-            subject=self.file,
-            next_step=hint(
-                "Set the credentials in the environment:",
-                ShellCommand("export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=..."),
-                "If you use sudo, add -E to preserve them.",
-            ),
-        )
 
     def missing_client_certificate(self) -> ConfigError:
         return ConfigError(
@@ -150,9 +129,7 @@ def read_chart_values(
         etcd_source = f"the Secret {secret}"
     elif host_path := certificates.get("hostPath"):
         etcd_source = f"{host_path} on the control-plane nodes"
-    return config, ChartSecrets(
-        file, _secret_name(_mapping(values.get("storeCredentials"))), etcd_source, store_secrets
-    )
+    return config, ChartSecrets(file, etcd_source, store_secrets)
 
 
 def _bucket_stores(config: Mapping[str, Any]) -> Iterator[tuple[str, str, dict[str, Any]]]:
@@ -203,13 +180,6 @@ def _find_store_secret(
     elif config_map := ca.get("configMapName"):
         ca_source = f"the ConfigMap {config_map}"
     return StoreSecret(name, kind, tuple(paths or DEFAULT_SECRET_KEYS[kind]), ca_source)
-
-
-def has_aws_credentials(environment: Mapping[str, str]) -> bool:
-    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES):
-        return True
-    home = environment.get("HOME")
-    return home is not None and any(_exists(f"{home}/.aws/{name}") for name in ("credentials", "config"))
 
 
 def _sections(entries: object, key: str) -> Iterator[dict[str, Any]]:
