@@ -108,6 +108,8 @@ class StoreAvailability:
     outage_at: float = 0.0
     reported_at: float | None = None
     """The time of the last warning that the store cannot be read."""
+    is_foreign: bool = False
+    """Whether the last catalog showed that the store belongs to another cluster."""
     snapshot_ids: frozenset[str] = frozenset()
     """The undamaged snapshots in the last listing."""
     segment_paths: frozenset[str] = frozenset()

@@ -9,16 +9,16 @@ For an archive without copies, `try_each_store` only calls the given function.
 
 from __future__ import annotations
 
-import shlex
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from etcd_dr.domain.copies.foreign import foreign_store_error
 from etcd_dr.errors import (
     EtcdDrError,
-    ForeignCluster,
+    Failure,
     ManifestInvalid,
     ObjectMissing,
     SnapshotDamaged,
@@ -26,7 +26,6 @@ from etcd_dr.errors import (
     StoreError,
     StoreUnreachable,
 )
-from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import read_marker
 
@@ -95,15 +94,15 @@ def read_all_stores(
         if store is stores[0]:
             main_cluster_ids = cluster_ids
         if cluster_ids and main_cluster_ids and cluster_ids.isdisjoint(main_cluster_ids):
-            results.append(StoreReadResult(store, error=_foreign_store_error(store, main=archive)))
+            results.append(StoreReadResult(store, error=foreign_store_error(store.name, main_store=archive.name)))
         else:
             results.append(StoreReadResult(store, value))
 
     failures = [(result.archive, result.error) for result in results if result.error is not None]
     if len(failures) == len(results):
         raise _all_failed_error(failures, description) if archive.copies else failures[0][1]
-    for failure in failures:
-        _report_unreadable(*failure)
+    for store, cause in failures:
+        report_skipped(store, Failure.of(cause))
     return results
 
 
@@ -159,23 +158,17 @@ def _read_cluster_ids(store: Archive) -> frozenset[str]:
     return frozenset(marker.etcd_cluster_ids if marker is not None else ())
 
 
-def _foreign_store_error(store: Archive, *, main: Archive) -> ForeignCluster:
-    return ForeignCluster(
-        f"the store holds the backups of a different etcd cluster than store {main.name}",
-        subject=store.store.url(store.layout.marker),
-        next_step=hint(
-            "To use those backups, select the store with --store. List them:",
-            ShellCommand(f"etcd-dr snapshot list --store {shlex.quote(store.name)}"),
-        ),
-    )
-
-
-def _report_unreadable(store: Archive, error: EtcdDrError) -> None:
+def report_skipped(store: Archive, failure: Failure) -> None:
+    """Warn that a store is not used, unless that warning was already given."""
     availability = store.availability
     if availability.reported_at is None or not _is_recent(store, availability.reported_at):
         availability.reported_at = store.context.clock.monotonic()
         store.emit(
-            "store.skipped", level="warning", error_code=error.code, reason=error.message, next_step=error.next_step
+            "store.skipped",
+            level="warning",
+            error_code=failure.code,
+            reason=failure.message,
+            next_step=failure.next_step,
         )
 
 

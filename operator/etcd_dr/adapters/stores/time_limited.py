@@ -40,10 +40,9 @@ class TimeLimitedObjectStore:
     An upload that has started has no timeout, because flushing a large file to a slow disk can take minutes.
     """
 
-    def __init__(self, store: ObjectStore, *, timeout_seconds: float | None = None) -> None:
+    def __init__(self, store: ObjectStore) -> None:
         self.signatures = store.signatures
         self._store = store
-        self._timeout_seconds = timeout_seconds or TIMEOUT_SECONDS
         self._abandoned: threading.Thread | None = None
 
     def url(self, key: str = "") -> str:
@@ -77,7 +76,7 @@ class TimeLimitedObjectStore:
             yield from chunks
 
         try:
-            yield self._iterate(key, read_chunks, _CHUNKS_PER_REQUEST)
+            yield self._iterate(key, read_chunks(), _CHUNKS_PER_REQUEST)
         finally:
             with suppress(StoreUnreachable):  # The file is then closed when it is garbage collected.
                 self._call(key, stack.close)
@@ -89,16 +88,16 @@ class TimeLimitedObjectStore:
         return self._store.presign(key, seconds=seconds)
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        return self._iterate(prefix, lambda: self._store.list(prefix, on_omitted=on_omitted), _ENTRIES_PER_REQUEST)
+        return self._iterate(prefix, self._store.list(prefix, on_omitted=on_omitted), _ENTRIES_PER_REQUEST)
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        return self._iterate(prefix, lambda: self._store.list_folders(prefix), _ENTRIES_PER_REQUEST)
+        return self._iterate(prefix, self._store.list_folders(prefix), _ENTRIES_PER_REQUEST)
 
     def delete(self, key: str) -> None:
         self._call(key, lambda: self._store.delete(key))
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        return self._iterate(prefix, lambda: self._store.unfinished_uploads(prefix), _ENTRIES_PER_REQUEST)
+        return self._iterate(prefix, self._store.unfinished_uploads(prefix), _ENTRIES_PER_REQUEST)
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
         self._call(upload.key, lambda: self._store.abort_unfinished(upload))
@@ -106,8 +105,8 @@ class TimeLimitedObjectStore:
     def close(self) -> None:
         self._store.close()
 
-    def _iterate(self, key: str, start: Callable[[], Iterator[_ResultT]], batch_size: int) -> Iterator[_ResultT]:
-        items = self._call(key, start)
+    def _iterate(self, key: str, items: Iterator[_ResultT], batch_size: int) -> Iterator[_ResultT]:
+        """Advance a generator in other threads. Creating the generator must not access the file system."""
         while batch := self._call(key, lambda: tuple(islice(items, batch_size))):
             yield from batch
 
@@ -124,7 +123,7 @@ class TimeLimitedObjectStore:
 
         thread = threading.Thread(target=run, name="store request", daemon=True)
         thread.start()
-        thread.join(self._timeout_seconds)
+        thread.join(TIMEOUT_SECONDS)
         if not future.done():
             self._abandoned = thread
             raise self._timeout_error(key)
@@ -132,7 +131,7 @@ class TimeLimitedObjectStore:
 
     def _timeout_error(self, key: str) -> StoreUnreachable:
         return StoreUnreachable(
-            f"the file system did not respond within {self._timeout_seconds:g} s",
+            f"the file system did not respond within {TIMEOUT_SECONDS:g} s",
             subject=self.url(key),
             next_step=hint("Check the kernel log for a hung mount or a failing disk:", ShellCommand("dmesg | tail")),
         )

@@ -17,13 +17,19 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from operator import attrgetter
 
+from etcd_dr.domain.copies.foreign import foreign_store_error, hold_different_clusters
 from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, UnreadableEntry, oldest_first
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot, SnapshotLocation, SnapshotRecords
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult, newest_by_level
+from etcd_dr.errors import Failure
 
 
 def combine_catalogs(stores: Sequence[StoreCatalog], *, now: datetime) -> Catalog:
-    """Return a catalog with the best instance of each snapshot. At least one store must have a catalog."""
+    """Return a catalog with the best instance of each snapshot. At least one store must have a catalog.
+
+    The main store must come first. A store with the snapshots of another cluster is reported as failed.
+    """
+    stores = [stores[0], *(_reject_if_foreign(store, main=stores[0]) for store in stores[1:])]
     catalogs = {store.name: store.catalog for store in stores if store.catalog is not None}
     if not catalogs:
         raise ValueError("at least one store must have a catalog")
@@ -50,6 +56,12 @@ def combine_catalogs(stores: Sequence[StoreCatalog], *, now: datetime) -> Catalo
         recovered=max(recoveries, key=attrgetter("at"), default=None),
         stores=tuple(stores),
     )
+
+
+def _reject_if_foreign(store: StoreCatalog, *, main: StoreCatalog) -> StoreCatalog:
+    if main.catalog is None or store.catalog is None or not hold_different_clusters(main.catalog, store.catalog):
+        return store
+    return replace(store, catalog=None, failure=Failure.of(foreign_store_error(store.name, main_store=main.name)))
 
 
 def _visible_ids(catalog: Catalog) -> set[str]:
@@ -109,6 +121,12 @@ def _describe_mismatch(instance: Snapshot, reference: Snapshot) -> str:
 
 
 def _read_back_result(instance: Snapshot) -> VerificationResult | None:
+    """Return the result of checking the stored bytes. A drill of a single store can also have found them damaged."""
+    drill = instance.newest_results.get(VerificationLevel.RESTORABLE)
+    if drill is not None and drill.result is VerificationResult.FAILED:
+        findings = instance.newest_verifications[VerificationLevel.RESTORABLE].findings
+        if any(finding.startswith("drill.stored:") for finding in findings):
+            return VerificationResult.FAILED
     stored = instance.newest_results.get(VerificationLevel.STORED)
     return stored.result if stored is not None else None
 

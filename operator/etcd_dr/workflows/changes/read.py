@@ -127,6 +127,8 @@ def _list_all_stores(archive: Archive, base_snapshot_id: SnapshotId | None) -> l
     )
     combined: dict[str, Segment] = {}
     for result in results:
+        if result.archive.availability.is_foreign:
+            continue
         by_path = {_segment_path(segment): segment for segment in result.value or ()}
         availability = result.archive.availability
         if base_snapshot_id is None:
@@ -295,7 +297,14 @@ def read_stored_segment(archive: Archive, segment: Segment) -> tuple[SegmentReco
     if segment.size_bytes > MAX_HEADER_BYTES + MAX_PAYLOAD_BYTES:
         raise _damaged_segment_error(url, f"the segment is too large ({segment.size_bytes} bytes)")
     with _store_errors_as_damage(url, passthrough=(ObjectMissing, StoreUnreachable, StoreDenied, StoreMisconfigured)):
-        line, newline, stored = archive.store.get(key, limit_bytes=segment.size_bytes).partition(b"\n")
+        body = archive.store.get(key, limit_bytes=segment.size_bytes)
+    return verify_stored_segment(archive, segment, body)
+
+
+def verify_stored_segment(archive: Archive, segment: Segment, body: bytes) -> tuple[SegmentRecord, bytes]:
+    """Check a downloaded segment's header, signature and checksum, and return its header and encoded payload."""
+    url = archive.store.url(segment.key(archive.layout))
+    line, newline, stored = body.partition(b"\n")
     record = _verify_header(archive, segment, line + newline)
     if _digest(stored) != record.stored_digest:
         raise _damaged_segment_error(

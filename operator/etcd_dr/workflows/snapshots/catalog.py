@@ -39,12 +39,13 @@ from etcd_dr.domain.snapshots.manifest import EarlierSnapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotLocation
 from etcd_dr.errors import (
     Failure,
+    ForeignCluster,
     ManifestInvalid,
     StoreError,
     StoreUnreachable,
 )
 from etcd_dr.workflows.archive import Archive, RecordReader, read_unreferenced_snapshots
-from etcd_dr.workflows.fallback import read_all_stores
+from etcd_dr.workflows.fallback import read_all_stores, report_skipped
 from etcd_dr.workflows.snapshots.folders import (
     FolderEntry,
     FolderReader,
@@ -150,7 +151,10 @@ def _read_combined(archive: Archive, read: Callable[[Archive], Catalog], *, newe
         failure = Failure.of(result.error) if result.error is not None else None
         stores.append(StoreCatalog(store.name, store.store.url(store.layout.root), result.value, failure))
     catalog = combine_catalogs(stores, now=archive.context.clock.now())
-    for store in archive.per_store:
+    for store, listed in zip(archive.per_store, catalog.stores, strict=True):
+        if listed.failure is not None:
+            report_skipped(store, listed.failure)
+        store.availability.is_foreign = listed.failure is not None and listed.failure.code == ForeignCluster.code
         undamaged = SnapshotLocation(store.name)
         store.availability.snapshot_ids = frozenset(
             snapshot.summary.id for snapshot in catalog.all_snapshots if undamaged in snapshot.locations

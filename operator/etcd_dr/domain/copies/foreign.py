@@ -1,0 +1,39 @@
+"""Detects a store that holds the backups of another cluster with the same name."""
+
+from __future__ import annotations
+
+import shlex
+
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.errors import ForeignCluster
+from etcd_dr.hints import ShellCommand, hint
+
+
+def hold_different_clusters(catalog: Catalog, other: Catalog) -> bool:
+    """Return whether two stores share no snapshot, and their newest snapshots are of different Kubernetes clusters.
+
+    The cluster markers cannot detect this case, because clusters with the same member URLs have the same etcd cluster
+    ID.
+    """
+    if catalog.newest is None or other.newest is None:
+        return False
+    ids = {snapshot.summary.id for snapshot in catalog.snapshots}
+    if any(snapshot.summary.id in ids for snapshot in other.snapshots):
+        return False
+    expected = catalog.newest.content
+    actual = other.newest.content
+    if expected is None or actual is None:
+        return False
+    return expected.compare(actual, cluster=catalog.cluster, records_at=lambda _: {}) is ClusterMatch.DIFFERENT
+
+
+def foreign_store_error(store: str, *, main_store: str) -> ForeignCluster:
+    return ForeignCluster(
+        f"the store holds the backups of a different cluster than store {main_store}",
+        subject=f"store {store}",
+        next_step=hint(
+            "To use those backups, select the store with --store. List them:",
+            ShellCommand(f"etcd-dr snapshot list --store {shlex.quote(store)}"),
+        ),
+    )
