@@ -69,8 +69,8 @@ class AzureObjectStore:
         if not (has_policy or properties.has_legal_hold):
             return ""
         return (
-            "a container-level immutability policy or legal hold prevents etcd-dr from updating the snapshot index, "
-            "the recovery lock and the defragmentation record. Use version-level immutability instead."
+            "a container-level immutability policy or legal hold prevents etcd-dr from releasing the recovery lock "
+            "and from updating records such as the snapshot index. Use version-level immutability instead."
         )
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:

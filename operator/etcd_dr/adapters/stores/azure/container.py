@@ -55,7 +55,7 @@ class BlobContainer:
     def __init__(self, section: AzureSection, context: Context) -> None:
         self.section = section
         self.context = context
-        bundle = section.ca_file or os.environ.get("REQUESTS_CA_BUNDLE") or os.environ.get("SSL_CERT_FILE")
+        bundle = section.ca_file or os.environ.get("REQUESTS_CA_BUNDLE")
         self._ca_file = validate_ca_bundle(Path(bundle)) if bundle else None
         self._current_access = select_access(section, context.events)
         self._session = open_session()

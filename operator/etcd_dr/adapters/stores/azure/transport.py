@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import ssl
+import threading
 from collections.abc import Iterator
+from functools import cached_property
 from typing import Any
 
 import requests
@@ -10,11 +13,10 @@ from azure.core.exceptions import AzureError, HttpResponseError, ServiceRequestE
 from azure.storage.blob import ExponentialRetry
 from requests.adapters import HTTPAdapter
 
-from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.adapters.proxies import proxy_for
 from etcd_dr.adapters.stores.azure.failures import describe_cause, is_permanent
 from etcd_dr.config.stores import AzureSection
-from etcd_dr.errors import StoreUnreachable
+from etcd_dr.errors import Cancelled, StoreUnreachable
 from etcd_dr.ports.context import Context
 
 _DELAYS_SECONDS = (0.5, 2.0, 8.0, 30.0)
@@ -92,7 +94,11 @@ class BlobRetryPolicy(ExponentialRetry):
                 reason=settings["reason"],
                 again_in_seconds=settings["delay"],
             )
-        CancellablePause(self._context.cancellation)(settings["delay"])
+        stopped = settings["stopped"] or threading.Event()
+        with self._context.cancellation.on_cancel(stopped.set):
+            if stopped.wait(settings["delay"]):
+                self._context.raise_if_cancelled()
+                raise Cancelled("the transfer was stopped")
 
     def _set_timeouts(self, settings: dict[str, Any], *, remaining_seconds: float) -> None:
         limit = min(remaining_seconds, settings["budget"] / _ATTEMPTS_PER_CALL_TIMEOUT)
@@ -103,6 +109,16 @@ class BlobRetryPolicy(ExponentialRetry):
 
 
 class _BlobHttpAdapter(HTTPAdapter):
+    @cached_property
+    def _system_trust(self) -> ssl.SSLContext:
+        return ssl.create_default_context()
+
+    def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:
+        host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
+        if verify is True and host["scheme"] == "https":  # By default, requests trusts only the certifi bundle.
+            pool["ssl_context"] = self._system_trust
+        return host, pool
+
     def send(self, request: Any, *args: Any, **options: Any) -> requests.Response:
         proxy = proxy_for(request.url)
         options["proxies"] = {"all": proxy} if proxy else {}

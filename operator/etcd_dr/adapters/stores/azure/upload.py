@@ -66,6 +66,7 @@ class BlockUpload:
     @contextmanager
     def _stop_on_error(self) -> Iterator[None]:
         if self._stopped.is_set():
+            self._container.context.raise_if_cancelled()
             raise StoreError("the upload has already ended", subject=self._container.url(self._key))
         try:
             yield
