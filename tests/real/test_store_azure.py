@@ -208,7 +208,8 @@ def test_read_returns_the_stored_bytes_of_a_blob_with_a_content_encoding(azurite
 
 
 def test_transfers_use_bounded_memory(open_store, request):
-    store = open_store()
+    # tracemalloc also counts an untouched list of 8 times the range size, which the SDK allocates in each thread.
+    store = open_store(block_size_bytes=256 * 1024, transfer_threads=2)
     upload(store, "warm-up", BODY)
     tracemalloc.start()
     request.addfinalizer(tracemalloc.stop)

@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
-from etcd_dr.adapters.stores.azure import AzureObjectStore, transport
+from etcd_dr.adapters.stores.azure import AzureObjectStore, retries
 from etcd_dr.config.stores import AzureSection
 from etcd_dr.errors import (
     Cancelled,
@@ -41,7 +41,7 @@ TOKEN = {"access_token": "entra-token", "expires_in": 3600, "expires_on": 4_000_
 
 @pytest.fixture(autouse=True)
 def no_retry_delays(monkeypatch):
-    monkeypatch.setattr(transport, "_DELAYS_SECONDS", (0,))
+    monkeypatch.setattr(retries, "_DELAYS_SECONDS", (0,))
 
 
 @pytest.fixture
@@ -93,7 +93,6 @@ def entra(tls_files, tmp_path, monkeypatch):
         monkeypatch.setenv("AZURE_CLIENT_ID", "client")
         monkeypatch.setenv("AZURE_TENANT_ID", "tenant")
         monkeypatch.setenv("AZURE_FEDERATED_TOKEN_FILE", str(tmp_path / "federated-token"))
-        monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tls_files.ca))
         yield entra
 
 
@@ -163,7 +162,7 @@ def test_calls_get_two_attempts_until_an_outage_ends(service, open_store):
 
 
 def test_call_timeout_ends_the_retries(service, open_store, monkeypatch):
-    monkeypatch.setattr(transport, "_DELAYS_SECONDS", (0, 20))
+    monkeypatch.setattr(retries, "_DELAYS_SECONDS", (0, 20))
     service.responses = [failure(503, "ServerBusy")]
 
     with pytest.raises(StoreUnreachable):
@@ -184,7 +183,7 @@ def test_call_timeout_applies_to_a_server_that_never_responds(open_store):
 
 
 def test_transfer_retries_beyond_call_timeout_until_it_is_canceled(service, open_store, monkeypatch):
-    monkeypatch.setattr(transport, "_DELAYS_SECONDS", (3600,))
+    monkeypatch.setattr(retries, "_DELAYS_SECONDS", (3600,))
     service.responses = [failure(503, "ServerBusy")]
     cancellation = CancellationSwitch()
     events = RecordingEvents()
@@ -200,7 +199,7 @@ def test_transfer_retries_beyond_call_timeout_until_it_is_canceled(service, open
 
 
 def test_fail_fast_does_not_wait_for_an_endpoint_that_never_connected(open_store, monkeypatch):
-    monkeypatch.setattr(transport, "_DELAYS_SECONDS", (4,))
+    monkeypatch.setattr(retries, "_DELAYS_SECONDS", (4,))
     context = replace(fake_context(), fail_fast=True)
 
     with closed_port() as port, pytest.raises(StoreUnreachable):
@@ -338,15 +337,19 @@ def test_workload_identity_exchanges_its_token_once(entra, identity_store, tls_s
     assert {request.headers["Authorization"] for request in tls_service.requests} == {"Bearer entra-token"}
 
 
-def test_managed_identity_provides_the_token(service, identity_store, tls_service, monkeypatch):
+def test_managed_identity_requests_its_token_without_the_proxy(service, identity_store, tls_service, monkeypatch):
     service.responses = [Response(200, JSON, json.dumps(TOKEN).encode())]
     monkeypatch.setenv("AZURE_TOKEN_CREDENTIALS", "ManagedIdentityCredential")
     monkeypatch.setenv("AZURE_POD_IDENTITY_AUTHORITY_HOST", service.endpoint)
     monkeypatch.setenv("IDENTITY_ENDPOINT", service.endpoint)
     monkeypatch.setenv("IDENTITY_HEADER", "header")
 
-    identity_store.head("data")
+    with serve_blobs() as proxy:
+        monkeypatch.setenv("http_proxy", proxy.endpoint)
+        monkeypatch.setenv("no_proxy", "other.example")
+        identity_store.head("data")
 
+    assert proxy.requests == []
     assert tls_service.requests[0].headers["Authorization"] == "Bearer entra-token"
 
 

@@ -142,7 +142,7 @@ class AzureObjectStore:
         A blob without a timestamp is skipped, because its age is unknown. Azure discards its blocks after a week.
         """
         for blob in self._list_files(prefix, "uncommittedblobs"):
-            started_at = blob.creation_time or blob.last_modified
+            started_at = blob.get("creation_time") or blob.get("last_modified")  # type: ignore[no-untyped-call]
             if blob.size or not started_at or not is_valid_key(blob.name):
                 continue
             try:

@@ -3,26 +3,26 @@
 from __future__ import annotations
 
 import logging
-import os
 import threading
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from email.utils import parsedate_to_datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from azure.core.credentials import AzureNamedKeyCredential, AzureSasCredential
 from azure.core.exceptions import ClientAuthenticationError
 from azure.storage.blob import BlobClient, BlobProperties, BlobServiceClient, ContainerClient, generate_blob_sas
+from requests import Session
 
 from etcd_dr.adapters.stores.azure.credentials import AccountAccess, select_access
 from etcd_dr.adapters.stores.azure.failures import DELEGATE, SDK_ERRORS, translate_error
-from etcd_dr.adapters.stores.azure.transport import BlobRetryPolicy, open_session
-from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle, validate_ca_bundle
+from etcd_dr.adapters.stores.azure.retries import BlobRetryPolicy
+from etcd_dr.adapters.stores.ca_bundle import read_ca_bundle
 from etcd_dr.adapters.stores.errors import object_exists_error
+from etcd_dr.adapters.stores.http_transport import StoreHttpAdapter
 from etcd_dr.config.stores import AzureSection
 from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError
 from etcd_dr.ports.context import Context
@@ -55,10 +55,9 @@ class BlobContainer:
     def __init__(self, section: AzureSection, context: Context) -> None:
         self.section = section
         self.context = context
-        bundle = section.ca_file or os.environ.get("REQUESTS_CA_BUNDLE")
-        self._ca_file = validate_ca_bundle(Path(bundle)) if bundle else None
+        self._http = StoreHttpAdapter(section.ca_file)
         self._current_access = select_access(section, context.events)
-        self._session = open_session()
+        self._session = self._http.attach(Session())
         self._mutex = threading.Lock()
         self._identity: DefaultAzureCredential | None = None
         self._connection: tuple[AccountAccess, BlobServiceClient] | None = None
@@ -164,7 +163,7 @@ class BlobContainer:
             protocol="https" if access.endpoint.startswith("https://") else None,
         )
         url = f"{access.endpoint}/{self.section.container}/{quote(key)}?{token}"
-        return PresignedUrl(url, read_ca_bundle(self._ca_file))
+        return PresignedUrl(url, read_ca_bundle(self._http.ca_file))
 
     def close(self) -> None:
         with self._mutex:
@@ -198,7 +197,6 @@ class BlobContainer:
             retry_policy=BlobRetryPolicy(self.section, self.context),
             session=self._session,
             session_owner=False,
-            connection_verify=self._ca_file or True,
             permit_redirects=False,
             max_single_get_size=self.section.block_size_bytes,
         )
@@ -214,6 +212,8 @@ class BlobContainer:
 
         try:
             self._identity = DefaultAzureCredential(
+                session=self._session,
+                session_owner=False,
                 connection_timeout=self.section.connect_timeout.total_seconds(),
                 read_timeout=min(self.section.read_timeout, self.section.call_timeout).total_seconds(),
             )

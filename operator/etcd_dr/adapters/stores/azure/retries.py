@@ -1,19 +1,13 @@
-"""Applies etcd-dr's timeouts, cancellation and proxy rules to the SDK's HTTP pipeline."""
+"""Applies etcd-dr's timeouts and cancellation to the SDK's retries."""
 
 from __future__ import annotations
 
-import ssl
 import threading
-from collections.abc import Iterator
-from functools import cached_property
 from typing import Any
 
-import requests
 from azure.core.exceptions import AzureError, HttpResponseError, ServiceRequestError
 from azure.storage.blob import ExponentialRetry
-from requests.adapters import HTTPAdapter
 
-from etcd_dr.adapters.proxies import proxy_for
 from etcd_dr.adapters.stores.azure.failures import describe_cause, is_permanent
 from etcd_dr.config.stores import AzureSection
 from etcd_dr.errors import Cancelled, StoreUnreachable
@@ -24,8 +18,6 @@ _ATTEMPTS_PER_CALL_TIMEOUT = 3
 _ATTEMPTS_DURING_OUTAGE = 2
 _FAIL_FAST_SECONDS = 3.0
 _LOG_DELAY_THRESHOLD_SECONDS = 1.0
-_MAX_IDLE_CONNECTIONS = 64
-_SEND_BYTES = 256 * 1024
 
 
 class BlobRetryPolicy(ExponentialRetry):
@@ -106,37 +98,3 @@ class BlobRetryPolicy(ExponentialRetry):
             connection_timeout=min(self._section.connect_timeout.total_seconds(), limit),
             read_timeout=min(self._section.read_timeout.total_seconds(), limit),
         )
-
-
-class _BlobHttpAdapter(HTTPAdapter):
-    @cached_property
-    def _system_trust(self) -> ssl.SSLContext:
-        return ssl.create_default_context()
-
-    def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:
-        host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
-        if verify is True and host["scheme"] == "https":  # By default, requests trusts only the certifi bundle.
-            pool["ssl_context"] = self._system_trust
-        return host, pool
-
-    def send(self, request: Any, *args: Any, **options: Any) -> requests.Response:
-        proxy = proxy_for(request.url)
-        options["proxies"] = {"all": proxy} if proxy else {}
-        if isinstance(request.body, bytes) and len(request.body) > _SEND_BYTES:
-            # urllib3 applies the connect timeout to each `sendall` call, which is too short for a block on a slow link.
-            request.body = _split(request.body)
-            options["timeout"] = max(options["timeout"])
-        return super().send(request, *args, **options)
-
-
-def _split(body: bytes) -> Iterator[memoryview]:
-    for start in range(0, len(body), _SEND_BYTES):
-        yield memoryview(body)[start : start + _SEND_BYTES]
-
-
-def open_session() -> requests.Session:
-    session = requests.Session()
-    session.trust_env = False  # Otherwise, an entry in ~/.netrc would replace the Authorization header.
-    for scheme in ("http://", "https://"):
-        session.mount(scheme, _BlobHttpAdapter(pool_maxsize=_MAX_IDLE_CONNECTIONS))
-    return session
