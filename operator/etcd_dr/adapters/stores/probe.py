@@ -25,18 +25,27 @@ def probe_guarantees(
     """
     try:
         create(key)
-        create(key)
+        is_enforced = _is_rejected(create, key)
     except (ObjectExists, ObjectLocked):
+        # The key is unique, so a conflict on the first write must come from a retry after a lost response.
         is_enforced = True
-        detail = "conditional writes are supported (a second write to the same key was rejected)"
     except StoreDenied:
         detail = "conditional writes were not tested because these credentials are not allowed to write the test object"
         return StoreGuarantees(
             put_if_absent=False, object_lock=object_lock, detail=f"{detail}; {lock_detail}", can_write=False
         )
+    if is_enforced:
+        detail = "conditional writes are supported (a second write to the same key was rejected)"
     else:
-        is_enforced = False
         detail = "the store ignores conditional writes, so concurrent writers can overwrite each other's objects"
     with suppress(StoreError):
         delete(key)
     return StoreGuarantees(put_if_absent=is_enforced, object_lock=object_lock, detail=f"{detail}; {lock_detail}")
+
+
+def _is_rejected(create: Callable[[str], object], existing_key: str) -> bool:
+    try:
+        create(existing_key)
+    except (ObjectExists, ObjectLocked, StoreDenied):  # Credentials may allow creating objects but not replacing them.
+        return True
+    return False

@@ -1,0 +1,24 @@
+"""Tests for advice that depends on the store's provider."""
+
+import pytest
+
+from etcd_dr.domain.store_providers import delete_object_command, manual_undelete_hint
+from etcd_dr.hints import hint
+
+
+@pytest.mark.parametrize(
+    ("url", "command"),
+    [
+        ("file:///backups/a b/c", "rm '/backups/a b/c'"),
+        ("s3://backups/a b/c", "aws s3 rm 's3://backups/a b/c'"),
+        ("gs://backups/a b/c", "gcloud storage rm 'gs://backups/a b/c'"),
+        ("az://backups/a b/c", "az storage blob delete --account-name ACCOUNT --container-name backups --name 'a b/c'"),
+    ],
+)
+def test_delete_command_uses_the_tool_of_the_provider(url, command):
+    assert hint("Run:", delete_object_command(url)).splitlines()[-1].strip() == command
+
+
+@pytest.mark.parametrize("url", ["s3://backups/v1/prod/", "file:///backups/v1/prod/"])
+def test_s3_and_directories_need_no_manual_undelete(url):
+    assert manual_undelete_hint(url) is None
