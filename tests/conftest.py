@@ -22,6 +22,7 @@ pytest_plugins = [
     "costs",
     "left_out",
     "real.peers.fixtures",
+    "real.peers.cloud_fixtures",
     "real.peers.talos_fixtures",
     "real.peers.kube_fixtures",
     "real.peers.chart_fixtures",

@@ -3,7 +3,7 @@
 #
 #   1. Build the wheel from this checkout, with the build backend in build.lock.
 #   2. Install the wheels in requirements.lock and verify their hashes.
-#   3. Remove unused files (see left-out.txt), which saves 110 of 275 MB.
+#   3. Remove unused files (see left-out.txt), which saves about 110 MB.
 #   4. Compile bytecode that does not depend on timestamps, because the filesystem is read-only at runtime.
 #
 # The environment has no pip, but keeps all package metadata for the SBOM. Set PYTHON to select the interpreter.
@@ -38,9 +38,9 @@ for service in "$site"/botocore/data/*/; do
 done
 find "$site" -type d -name tests -prune -exec rm -r {} +
 find "$site" \( -name '*.pyi' -o -name '*.pyx' -o -name '*.pxd' -o -name '*.h' -o -name '*.a' \) -delete
-# Remove debug symbols. Skip numpy, because its libraries were patched after linking and strip would break them.
+# Remove debug symbols. Skip the packages whose libraries were patched after linking, because strip can break them.
 if command -v strip >/dev/null 2>&1; then
-  find "$site" -name 'numpy*' -prune -o -name '*.so' -exec strip --strip-unneeded {} +
+  find "$site" \( -name 'numpy*' -o -name 'google_crc32c*' \) -prune -o -name '*.so' -exec strip --strip-unneeded {} +
 else
   echo "python-tree.sh: strip is not installed (binutils), so 20 MB of debug symbols are kept" >&2
 fi

@@ -1,7 +1,8 @@
 """The contract of the object store, over the fake and the real things alike.
 
 Subjects: the fake, the fake without conditional writes, a directory, an S3 server that keeps its word (weed) and one
-that ignores If-None-Match (rclone). What a subject cannot do is stated in its `Traits` and asserted as such: a store
+that ignores If-None-Match (rclone), and the emulators of Azure and GCS.
+What a subject cannot do is stated in its `Traits` and asserted as such: a store
 that suddenly can is as much news as one that no longer can.
 """
 
@@ -23,13 +24,14 @@ import pytest
 
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.config.stores import DirectorySection
+from etcd_dr.config.stores import DirectorySection, StoreSection
 from etcd_dr.errors import ObjectExists, ObjectMissing, StoreError
 from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.wiring import open_store
 from fakes.object_store import FakeObjectStore
 from real.peers.particular_s3 import refuses_checksum_headers
 from real.peers.s3_server import S3Server
-from real.store_settings import MIB, PART_BYTES, ServedBucket, open_bucket, s3_section
+from real.store_settings import MIB, PART_BYTES, ServedBucket, open_bucket, s3_section, system_context
 
 
 @dataclass(frozen=True)
@@ -46,6 +48,8 @@ class Traits:
     can_plant: bool = True
     """Other programs can put names there that are no keys of ours."""
     has_dates_of_now: bool = True
+    lists_unfinished_uploads: bool = True
+    """GCS has no API to list resumable uploads. They expire after a week."""
 
 
 @dataclass(frozen=True)
@@ -87,6 +91,12 @@ def _particular(request: pytest.FixtureRequest) -> Subject:
     return Subject(open_bucket(bucket.section()), Traits(), lambda key, body: bucket.objects.update({key: (body, {})}))
 
 
+def _cloud(request: pytest.FixtureRequest, fixture: str, traits: Traits, **settings: object) -> Subject:
+    bucket = request.getfixturevalue(fixture)
+    section = StoreSection.model_validate({"name": "cloud", bucket.kind: bucket.settings | settings})
+    return Subject(open_store(section, system_context(), None), traits, bucket.plant)
+
+
 _SUBJECTS = {
     "fake": _fake,
     "fake-without-conditions": partial(_fake, put_if_absent=False),
@@ -98,8 +108,12 @@ _SUBJECTS = {
         traits=Traits(put_if_absent=False, can_plant=False, keeps_folders_of_aborted_uploads=True),
     ),
     "particular": _particular,
+    "azurite": partial(_cloud, fixture="azure_container", traits=Traits(), block_size_bytes=PART_BYTES),
+    "gcs": partial(
+        _cloud, fixture="gcs_bucket", traits=Traits(lists_unfinished_uploads=False), part_size_bytes=PART_BYTES
+    ),
 }
-_SLOW = {"weed", "rclone", "particular"}
+_SLOW = {"weed", "rclone", "particular", "azurite", "gcs"}
 """Real servers: `make test` meets one in the story of a snapshot."""
 
 
@@ -237,14 +251,17 @@ def test_upload_of_any_size_is_read_back_and_a_reader_may_leave_early(store: Obj
         next(chunks)
 
 
-def test_upload_is_seen_by_the_sweep_alone_and_leaves_nothing_when_aborted(store: ObjectStore) -> None:
+def test_upload_is_seen_by_the_sweep_alone_and_leaves_nothing_when_aborted(
+    subject: Subject, store: ObjectStore
+) -> None:
     pending = store.begin_upload("v1/prod/data")
     pending.write(bytes(PART_BYTES + 5))
 
     assert keys(store) == []
     with pytest.raises(ObjectMissing):
         store.head("v1/prod/data")
-    assert [found.key for found in store.unfinished_uploads("")] == ["v1/prod/data"]
+    unfinished = [found.key for found in store.unfinished_uploads("")]
+    assert unfinished == (["v1/prod/data"] if subject.traits.lists_unfinished_uploads else [])
 
     pending.abort()
     pending.abort()
@@ -281,11 +298,14 @@ def test_an_ended_upload_takes_nothing_more_and_undoes_nothing(store: ObjectStor
     assert store.get("v1/a", limit_bytes=10) == b"whole"
 
 
-def test_unfinished_uploads_are_found_below_their_prefix_and_ended(store: ObjectStore) -> None:
+def test_unfinished_uploads_are_found_below_their_prefix_and_ended(subject: Subject, store: ObjectStore) -> None:
     """They name key and beginning, only those asked for are listed, and ending one twice is no error."""
     for cluster in ("prod", "test"):
         store.begin_upload(f"v1/{cluster}/data").write(bytes(PART_BYTES))
 
+    if not subject.traits.lists_unfinished_uploads:
+        assert [*store.list(""), *store.unfinished_uploads("")] == []
+        return
     (found,) = store.unfinished_uploads("v1/prod/")
     store.abort_unfinished(found)
     store.abort_unfinished(found)

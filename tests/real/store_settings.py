@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.s3 import S3ObjectStore
 from etcd_dr.config.stores import S3Section
-from etcd_dr.ports.context import Clock
+from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from fakes.clock import CountingTokens, FakeClock
+from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from real.peers.particular_s3 import BUCKET, Habit, ParticularS3, serving
 from real.peers.s3_server import ADMIN, S3Credentials, S3Server
@@ -35,6 +37,11 @@ def s3_section(
     """Return a bucket for one identity of a server, whose key files are written into `directory`; `more` are fields."""
     fields: dict[str, Any] = {"endpoint": server.endpoint, "part_size_bytes": PART_BYTES, "attempts": 3}
     return S3Section(bucket=bucket, **(fields | key_files(directory, identity) | more))
+
+
+def system_context() -> Context:
+    """Return a context with the machine's clock and random tokens."""
+    return replace(fake_context(), clock=SystemClock(), tokens=SystemTokens())
 
 
 def open_bucket(section: S3Section, *, clock: Clock | None = None) -> S3ObjectStore:

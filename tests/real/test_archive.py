@@ -42,6 +42,7 @@ mount -t proc proc "$1/proc"
 chroot "$1" /bin/busybox --install -s /bin
 ln -s "/{_HOME}/bin/etcd-dr" "$1/bin/etcd-dr"
 chroot "$1" /{_HOME}/python/bin/python3 -I /story.py
+chroot "$1" /{_HOME}/python/bin/python3 -I /open_cloud_stores.py > "$1/tmp/cloud-hosts"
 """
 # What a person types, for a cluster that the archive's own etcd makes; it prints the answer of each command.
 _STORY = """\
@@ -107,6 +108,7 @@ def test_cluster_is_brought_back_on_a_machine_that_has_nothing(
     machine = _empty_machine(tmp_path / "machine", busybox=stock_program("busybox"))
     subprocess.run(["tar", "-x", "-C", machine / "opt", "-f", packed], check=True)
     (machine / "story.py").write_text(_STORY)
+    shutil.copy(Path(__file__).with_name("open_cloud_stores.py"), machine)
     command = [*_OWN_NAMESPACES, "sh", "-c", _ENTER, "sh", machine]
 
     done = subprocess.run(command, capture_output=True, text=True, env={}, check=False)
@@ -117,6 +119,7 @@ def test_cluster_is_brought_back_on_a_machine_that_has_nothing(
     assert "missing" not in answers["version"]["libraries"].values()
     assert answers["recover plan"]["chosen"]["way"] == "restore"
     assert answers["recover run"]["report"]["verification"]["is_as_predicted"] is True
+    assert (machine / "tmp" / "cloud-hosts").read_text().split() == ["azure.invalid", "gcs.invalid"]
 
 
 def _empty_machine(root: Path, *, busybox: Path) -> Path:

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from cloud_environment import NO_CLOUD_ACCESS
 from etcd_dr import __version__
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from real.peers.local_cluster import EtcdBinaries
@@ -72,6 +73,14 @@ print(*(session.client(name).meta.service_model.service_name for name in ("s3", 
     assert done.stdout.split() == ["s3", "sts", "sso", "sso-oidc", "signin"], done.stderr
 
 
+def test_azure_and_gcs_stores_can_be_opened(tree: Path, room: Path) -> None:
+    script = Path(__file__).with_name("open_cloud_stores.py").read_text()
+
+    result = _as_in_a_pod([tree / "bin" / "python", "-c", script], home=room)
+
+    assert result.stdout.split() == ["azure.invalid", "gcs.invalid"], result.stderr
+
+
 def test_whole_story_happens_from_that_tree(tree: Path, room: Path, etcd_binaries: EtcdBinaries) -> None:
     """Snapshots, proofs, a recovery and a drill need nothing that the tree and etcd's programs do not bring."""
     programs, home = room / "programs", room / "home"
@@ -95,6 +104,7 @@ def test_tree_tells_what_it_is_made_of(tree: Path) -> None:
     locked = set(re.findall(r"^(\S+)==([^\s;]+)", (IMAGE / "requirements.lock").read_text(), re.MULTILINE))
 
     assert ("etcd-dr", __version__) in there
+    assert {"azure-identity", "azure-storage-blob", "google-cloud-storage"} <= {name for name, _ in there}
     assert there - locked == {("etcd-dr", __version__)}
     assert not list(tree.glob("**/direct_url.json"))
     with pytest.raises(AssertionError, match="already exists"):  # no other is laid over it
@@ -134,7 +144,7 @@ def _as_in_a_pod(command: list[str | Path], *, home: Path, path: str = "") -> su
         other = _NOBODY
     elif os.geteuid() == 0:
         command = [shutil.which("setpriv") or "setpriv", "--bounding-set=-all", "--inh-caps=-all", *command]
-    environ = {"HOME": str(home), "TMPDIR": str(home), "PATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
+    environ = {"HOME": str(home), "TMPDIR": str(home), "PATH": path, "PYTHONDONTWRITEBYTECODE": "1", **NO_CLOUD_ACCESS}
     return subprocess.run(command, env=environ, cwd="/", capture_output=True, text=True, check=False, **other)
 
 

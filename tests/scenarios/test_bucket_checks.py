@@ -168,6 +168,23 @@ def test_operator_reports_a_conflicting_rule_until_it_is_removed(bucket: ServedB
     assert world.scope.state.report.by_code(EXPIRES) == ()
 
 
+@pytest.mark.parametrize(("retention", "warning_count"), [(None, 1), ({"keep_within": "2d"}, 0)])
+def test_config_check_compares_the_rules_of_a_copy_with_its_own_retention(
+    bucket: ServedBucket, cli: CommandLine, retention: dict[str, str] | None, warning_count: int
+) -> None:
+    bucket.habits.append(with_rule())
+    path = cli.directory / "etcd-dr.yaml"
+    config = json.loads(path.read_text())
+    config["stores"].append({"name": "local", "directory": {"path": cli.store}})
+    copies = [{"store": "offsite", "retention": retention}]
+    config["clusters"][0] |= {"store": "local", "schedule": {"cron": "hourly"}, "copies": copies}
+    path.write_text(json.dumps(config))
+
+    warnings = cli("config", "check", "--store", "offsite", "-o", "json").document["warnings"]
+
+    assert len(warnings) == warning_count
+
+
 def test_config_check_names_the_missing_permissions(bucket: ServedBucket, cli: CommandLine) -> None:
     bucket.habits += [refuses(lambda request: "lifecycle" in request.query), DENIES_VERSIONS, keeps_versions()]
 
