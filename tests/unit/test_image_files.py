@@ -6,6 +6,7 @@ import gzip
 import hashlib
 import json
 import re
+import sys
 import tarfile
 import tomllib
 from io import BytesIO
@@ -40,9 +41,10 @@ def test_libraries_of_the_image_are_those_of_the_tests() -> None:
         assert all("--hash=sha256:" in block for block in re.split(r"\n(?=[a-z0-9])", lock.read_text().strip()))
 
 
-def test_what_is_left_out_is_there_and_refused_to_the_program() -> None:
+def test_what_is_left_out_is_there_and_refused_to_the_program(monkeypatch: pytest.MonkeyPatch) -> None:
     """A part that moved with a newer library is missed here, and one that is needed after all by the test that needs it."""
     site = Path(pytest.__file__).parents[1]
+    monkeypatch.delitem(sys.modules, "aiohttp", raising=False)  # other tests load it through the Azure SDK
 
     assert not [part for part in left_out.parts() if not any(site.glob(part))]
     with pytest.raises(ModuleNotFoundError, match=r"left-out\.txt"):
