@@ -153,10 +153,10 @@ class RecoveryRig(Nodes):
             observer=ClusterObserver(connector, None, clock=SystemClock(), options=patient),
             connector=connector,
             control_plane=self._plane(),
-            store=self.snapshots.store,
+            archive=self.snapshots.archive,
             pause=CancellablePause(CancellationSwitch()),
         )
-        return assess_cluster(ports, LAYOUT, statements=self.statements)
+        return assess_cluster(ports, LAYOUT.cluster, statements=self.statements)
 
     def advised_plan(self, chosen: Candidate | None = None) -> Plan:
         """Return the plan of what is recommended, or of what `options` ask for; revisions go up where etcd can."""

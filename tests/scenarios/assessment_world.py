@@ -333,11 +333,14 @@ class AssessmentWorld(World):
             observer=ClusterObserver(self.connector, self.probe, clock=self.clock, options=patient),
             connector=self.connector,
             control_plane=self.plane,
-            store=self.store if self.with_store else None,
+            archive=self.archive if self.with_store else None,
             pause=self.pause,
         )
         return assess_cluster(
-            ports, self.layout, statements=self.statements, apply_trust=lambda all_: trust_snapshots(all_, trusted)
+            ports,
+            self.layout.cluster,
+            statements=self.statements,
+            apply_trust=lambda all_: trust_snapshots(all_, trusted),
         )
 
     def propose(self, survey: AssessmentResult) -> tuple[Candidate, ...]:

@@ -143,8 +143,8 @@ class RequestedRecovery(RecoveryWorld):
         [target], state = resolve_all(parse_config(_CONFIG, {}, subject="test")), self.directory / self.volume
         self.session = WorldSession(
             target,
-            self.store,
-            self.layout,
+            self.layout.cluster,
+            self.archive.with_context(context),
             self.plane,
             context,
             state,

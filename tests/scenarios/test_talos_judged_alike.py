@@ -9,7 +9,6 @@ from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.report import HealthReport
-from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.nodes.disk_space import find_disk_shortages
 from etcd_dr.domain.nodes.talos import (
@@ -51,7 +50,7 @@ class Looks:
         return cls(
             examine_talos(fleet, fleet.nodes(), probe=FakePorts(True), clock=clock, deadline=60.0, etcd=etcd),
             health_report(observer.observe(), cluster="prod", platform="talos"),
-            assess_cluster(ports, ClusterLayout("", "prod")).assessment,
+            assess_cluster(ports, "prod").assessment,
         )
 
     @property

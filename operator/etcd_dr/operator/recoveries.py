@@ -75,6 +75,7 @@ from etcd_dr.wiring import layout_of, open_target_store
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.wiring.session import ConfiguredSessionDependencies, parse_plan_choice
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -498,7 +499,7 @@ def _open_proposals(session: RecoverySession) -> DirectoryJournal:
     These plans are stored separately from the recovery journals, because a plan in a journal is treated as a recovery
     that must be resumed.
     """
-    return DirectoryJournal(recoveries_dir(session.state_dir, session.layout.cluster).with_name("proposals"))
+    return DirectoryJournal(recoveries_dir(session.state_dir, session.cluster).with_name("proposals"))
 
 
 def _raise_if_locked(session: RecoverySession) -> None:
@@ -530,11 +531,12 @@ def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: C
         require_recovery_permissions(statefulset)
     with ExitStack() as stack:
         store = stack.enter_context(closing(open_target_store(target, context)))
+        archive = Archive(store, layout_of(target.require_store(), target.name or ""), context)
         plane = stack.enter_context(closing(open_control_plane(target, context)))
         yield RecoverySession(
             target,
-            store,
-            layout_of(target.require_store(), target.name or ""),
+            archive.cluster,
+            archive,
             plane,
             context,
             state_dir,

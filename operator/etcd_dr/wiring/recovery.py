@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError
@@ -24,7 +23,6 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, InspectableControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, EncryptionKey
-from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.volumes import Volumes
 from etcd_dr.wiring.members import (
     cluster_observer,
@@ -131,7 +129,7 @@ def is_driven_by_talos(target: Target) -> bool:
 
 
 def assess_ports(
-    target: Target, store: ObjectStore | None, context: Context, *, control_plane: ControlPlane | None
+    target: Target, archive: Archive | None, context: Context, *, control_plane: ControlPlane | None
 ) -> AssessPorts:
     from etcd_dr.workflows.recovery.plan import AssessPorts
     from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
@@ -149,7 +147,7 @@ def assess_ports(
         observer=cluster_observer(target, context) if has_endpoints else None,
         connector=connect_members(target, context) if has_endpoints else None,
         control_plane=nodes,
-        store=store,
+        archive=archive,
         pause=CancellablePause(context.cancellation),
         limits=snapshot_limits(target),
         server=target.server,
@@ -170,15 +168,14 @@ def recovery_limits(target: Target) -> RecoveryLimits:
 
 
 def recovery_journal(
-    store: ObjectStore | None,
-    layout: ClusterLayout,
-    context: Context,
+    archive: Archive | None,
+    cluster: str,
     *,
     state_dir: Path,
     read_only: bool = True,
     trust_unsigned: Collection[str] = (),
 ) -> JournalStore:
-    """Return the cluster's recovery journal, which is stored locally and mirrored to `store` if there is one.
+    """Return the cluster's recovery journal, which is stored locally and mirrored to `archive` if there is one.
 
     `state_dir` is shared by all clusters. If `read_only` is set, the two copies are not synchronized. `trust_unsigned`
     lists the IDs of recoveries to accept without a trusted signature.
@@ -186,11 +183,11 @@ def recovery_journal(
     from etcd_dr.adapters.journal import DirectoryJournal
     from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 
-    local = DirectoryJournal(recoveries_dir(state_dir, layout.cluster))
-    if store is None:
+    local = DirectoryJournal(recoveries_dir(state_dir, cluster))
+    if archive is None:
         return local
-    remote = StoreJournal(Archive(store, layout, context), trust_unsigned=trust_unsigned)
-    return MirroredJournal(local, remote, context, read_only=read_only, require_trusted=remote.require_trusted)
+    remote = StoreJournal(archive, trust_unsigned=trust_unsigned)
+    return MirroredJournal(local, remote, archive.context, read_only=read_only, require_trusted=remote.require_trusted)
 
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:
@@ -199,8 +196,8 @@ def recoveries_dir(state_dir: Path, cluster: str) -> Path:
 
 def recovery_ports(
     target: Target,
-    store: ObjectStore | None,
-    layout: ClusterLayout,
+    archive: Archive | None,
+    cluster: str,
     context: Context,
     *,
     control_plane: ControlPlane | None,
@@ -232,21 +229,21 @@ def recovery_ports(
         return StatefulSetVolumes(open_statefulset(section))
 
     pods = target.control_plane.pods if target.control_plane is not None else None
-    tools = ConfiguredToolset(target, context, Archive(store, layout, context) if store is not None else None)
-    journal_store = None if without_store else store
+    tools = ConfiguredToolset(target, context, archive)
+    journal_store = None if without_store else archive
     return RecoveryPorts(
         tools=tools.with_identities(),
         etcd=etcd,
         pause=CancellablePause(context.cancellation),
         journal=recovery_journal(
-            journal_store, layout, context, state_dir=state_dir, read_only=False, trust_unsigned=trust_unsigned
+            journal_store, cluster, state_dir=state_dir, read_only=False, trust_unsigned=trust_unsigned
         ),
-        workspaces=LocalWorkDirectories(recoveries_dir(state_dir, layout.cluster)),
+        workspaces=LocalWorkDirectories(recoveries_dir(state_dir, cluster)),
         control_plane=control_plane,
         talos=tools.fleet if on_talos else None,
         kubernetes=api_server,
         volumes=partial(volumes, pods) if pods is not None else None,
-        has_store=store is not None,
+        has_store=archive is not None,
         without_store=without_store,
         limits=recovery_limits(target),
     )

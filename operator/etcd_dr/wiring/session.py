@@ -59,7 +59,7 @@ class ConfiguredSessionDependencies:
         return RecoveryLogReader(archive, decoder=lambda: self.decoder(target), feeds=feeds)
 
     def journal(self, session: RecoverySession) -> JournalStore:
-        return recovery_journal(session.store, session.layout, session.context, state_dir=session.state_dir)
+        return recovery_journal(session.stores, session.cluster, state_dir=session.state_dir)
 
     def scan_request(self, target: Target, *, taken_by: str, newest: int, at_once: int) -> BackupScanRequest:
         return make_scan_request(target, taken_by=taken_by, newest=newest, at_once=at_once)
@@ -68,13 +68,13 @@ class ConfiguredSessionDependencies:
         return ConfiguredToolset(target, archive.context, archive, environ=os.environ).with_identities()
 
     def for_assessment(self, session: RecoverySession) -> AssessPorts:
-        return assess_ports(session.target, session.store, session.context, control_plane=session.control_plane)
+        return assess_ports(session.target, session.stores, session.context, control_plane=session.control_plane)
 
     def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(
             session.target,
-            session.store,
-            session.layout,
+            session.stores,
+            session.cluster,
             session.context,
             control_plane=session.control_plane,
             state_dir=session.state_dir,

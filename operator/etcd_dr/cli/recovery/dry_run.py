@@ -32,7 +32,7 @@ def check_restore(invocation: Invocation, options: RestoreCommand, choice: Recov
     with open_session(
         invocation, state_dir=options.state_dir, changes_cluster=True, nodes=NodeSearch.CHECKED
     ) as session:
-        cluster = session.layout.cluster
+        cluster = session.cluster
         checks = [_format_check(check, invocation) for check in _run_checks(session, choice)]
     result = worst_result(checks)
     status, verdict = _VERDICTS[result]

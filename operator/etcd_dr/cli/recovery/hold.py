@@ -26,7 +26,7 @@ _BLOCKING_EXPLANATION = (
 def hold(invocation: Invocation) -> None:
     with open_session(invocation) as session:
         is_new = _require_statefulset(session).hold(stops_failing=True, deadline=_TIMEOUT_SECONDS)
-        cluster = session.layout.cluster
+        cluster = session.cluster
         next_step = hint(
             "Assess the cluster:",
             ShellCommand("etcd-dr recover assess"),
@@ -44,7 +44,7 @@ def hold(invocation: Invocation) -> None:
 def release(invocation: Invocation, options: RecoverReleaseCommand) -> None:
     with open_session(invocation) as session:
         plane = _require_statefulset(session)
-        cluster = session.layout.cluster
+        cluster = session.cluster
         if (unfinished := _find_unfinished_recovery(session)) is not None:
             raise UsageError(
                 f"cannot unblock pod scheduling, because recovery {unfinished} has not finished. The members would "

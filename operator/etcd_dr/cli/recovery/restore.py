@@ -71,7 +71,7 @@ def restore(invocation: Invocation, options: RestoreCommand) -> int:
         prompter = Prompter(
             invocation.stdin,
             Screen(invocation.stderr),
-            subject=session.layout.cluster,
+            subject=session.cluster,
             cancellation=session.context.cancellation,
             retry_command=command,
         )

@@ -189,7 +189,7 @@ def run_recovery(invocation: Invocation, options: RecoverRunCommand) -> None:
         nodes=NodeSearch.OPTIONAL,
     ) as opened:
         session = opened
-        cluster = session.layout.cluster
+        cluster = session.cluster
         cancellation = session.context.cancellation
         if recovery_plan is not None:
             if recovery_plan.cluster != cluster:
@@ -265,7 +265,7 @@ def _open_unfinished(
 
 def resume(invocation: Invocation, options: RecoverResumeCommand) -> int:
     with _open_unfinished(invocation, options) as session:
-        cluster = session.layout.cluster
+        cluster = session.cluster
         cancellation = session.context.cancellation
         prompter = Prompter(invocation.stdin, Screen(invocation.stderr), subject=cluster, cancellation=cancellation)
         confirm_manual_step = prompter.confirm_manual_step if invocation.stdin.isatty() else None
@@ -314,7 +314,7 @@ def abort(invocation: Invocation, options: RecoverAbortCommand) -> int:
     check_hint = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
     with _open_unfinished(invocation, options) as session:
         ports = session.ports(trust_unsigned=options.trust_unsigned or ())
-        cluster = session.layout.cluster
+        cluster = session.cluster
         recovery_id = session.resolve_recovery_id(options.recovery)
         if recovery_id is None:
             past = read_recovery_outcome(max(session.journal().recovery_ids()), session.journal())
@@ -360,9 +360,9 @@ def abort(invocation: Invocation, options: RecoverAbortCommand) -> int:
 def status(invocation: Invocation, options: RecoverStatusCommand) -> int:
     with open_session(invocation, state_dir=options.state_dir) as session:
         journal = session.journal()
-        cluster = session.layout.cluster
+        cluster = session.cluster
         now = session.context.clock.now()
-        archive = session.archive if session.store is not None else None
+        archive = session.stores
         if options.recovery is not None:
             recovery_id = session.resolve_recovery_id(options.recovery) or options.recovery
             recovery = read_recovery(recovery_id, journal, archive=archive)
@@ -399,7 +399,7 @@ def _print_past_recovery(invocation: Invocation, session: RecoverySession, outco
     """
     current = session.current_state()
     now = session.context.clock.now()
-    copies = find_local_copies(recoveries_dir(session.state_dir, session.layout.cluster))
+    copies = find_local_copies(recoveries_dir(session.state_dir, session.cluster))
     document = _outcome_document(outcome, copies, current)
     invocation.print_result(
         document, [_complete_hints(invocation, past_recovery_page(outcome, current, now=now)), copies_page(copies)]
@@ -408,7 +408,7 @@ def _print_past_recovery(invocation: Invocation, session: RecoverySession, outco
 
 
 def _print_outcome(invocation: Invocation, session: RecoverySession, outcome: RecoveryOutcome) -> None:
-    recoveries = recoveries_dir(session.state_dir, session.layout.cluster)
+    recoveries = recoveries_dir(session.state_dir, session.cluster)
     copies = find_local_copies(recoveries)
     page = outcome_page(
         outcome, report_path=str(recoveries / outcome.plan.recovery_id / "report.md"), paste=invocation.hints

@@ -13,7 +13,6 @@ from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
 from etcd_dr.config.target import Target
-from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import (
     ConfigError,
@@ -80,10 +79,11 @@ def open_session(
         cluster = _resolve_cluster_name(
             target, store, context, needs_store=nodes in (NodeSearch.REQUIRED, NodeSearch.CHECKED)
         )
-        layout = layout_of(target.store, cluster) if target.store is not None else ClusterLayout("", cluster)
+        archive = None
+        if store is not None:
+            archive = Archive(store, layout_of(target.require_store(), cluster), context)
         node_error = None
         if _should_discover_nodes(invocation, target, nodes):
-            archive = Archive(store, layout, context) if store is not None else None
             target, node_error = _discover_nodes(invocation, target, archive, context, nodes)
             if changes_cluster:
                 require_tls_verification(target)
@@ -93,8 +93,8 @@ def open_session(
         yield RecoverySession(
             dependencies=ConfiguredSessionDependencies(),
             target=target,
-            store=store,
-            layout=layout,
+            cluster=cluster,
+            stores=archive,
             control_plane=plane,
             context=context,
             state_dir=state_dir or target.state_dir or default_state_dir(invocation.environment),

@@ -18,7 +18,7 @@ from typing import TypeVar
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.layout import ClusterLayout, format_compact_time
+from etcd_dr.domain.layout import format_compact_time
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import may_be_electing
@@ -60,7 +60,6 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import InspectableControlPlane
 from etcd_dr.ports.etcd import EtcdConnector
-from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import read_marker
@@ -99,7 +98,7 @@ class AssessPorts:
     observer: ClusterObserver | None = None
     connector: EtcdConnector | None = None
     control_plane: InspectableControlPlane | None = None
-    store: ObjectStore | None = None
+    archive: Archive | None = None
     pause: Pause | None = None
     limits: SnapshotLimits = field(default_factory=SnapshotLimits)
     server: DistributionServer | None = None
@@ -117,7 +116,7 @@ class AssessmentResult:
 
 def assess_cluster(
     ports: AssessPorts,
-    layout: ClusterLayout,
+    cluster: str,
     *,
     statements: Mapping[str, UserDeclaration] | None = None,
     apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
@@ -128,14 +127,14 @@ def assess_cluster(
     """
     clock = ports.context.clock
     control_plane = ports.control_plane
-    store = ports.store
+    archive = ports.archive
     tasks = Lanes(clock)
     started_at = clock.monotonic()
 
     def query_store(name: str, query: Callable[[Archive], ValueT]) -> Callable[[], ProbeResult[ValueT]]:
-        if store is None:
+        if archive is None:
             return lambda: NOT_PROBED
-        bound_query = partial(query, Archive(store, layout, ports.context))
+        bound_query = partial(query, archive)
         message = "timed out waiting for a response"
         return _start_query(
             tasks,
@@ -186,7 +185,7 @@ def assess_cluster(
         observation = _observe(ports)
 
     gathered = AssessmentInput(
-        cluster=layout.cluster,
+        cluster=cluster,
         platform=control_plane.platform if control_plane else "",
         at=clock.now(),
         observation=observation,

@@ -15,7 +15,6 @@ from etcd_dr import __version__
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.nodes.environment import EnvironmentDifference, manual_comparison_hints
 from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
@@ -51,7 +50,6 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
-from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.programs import EtcdPrograms, find_restore_tools
 from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.archive import Archive
@@ -199,7 +197,7 @@ class RecoverySession:
     """The configuration, store and nodes that are used to recover one cluster.
 
     Attributes:
-        store: The snapshot store, or None if no store is configured.
+        stores: The cluster's archive, including its copies, or None if no store is configured.
         control_plane: The nodes, or None if they are not configured or are controlled through Talos.
         author: The name that is recorded in new plans.
         complete_commands: Adds options to the etcd-dr commands in a text, so that the user can paste them.
@@ -208,8 +206,8 @@ class RecoverySession:
     """
 
     target: Target
-    store: ObjectStore | None
-    layout: ClusterLayout
+    cluster: str
+    stores: Archive | None
     control_plane: ControlPlane | None
     context: Context
     state_dir: Path
@@ -222,9 +220,9 @@ class RecoverySession:
 
     @property
     def archive(self) -> Archive:
-        if self.store is None:
+        if self.stores is None:
             raise AssertionError("cannot access snapshots because no store is configured")
-        return Archive(self.store, self.layout, self.context)
+        return self.stores
 
     def assess(self, choice: RecoveryChoice = NO_CHOICE) -> RecoveryOverview:
         """Assess the cluster and propose recovery methods.
@@ -241,7 +239,7 @@ class RecoverySession:
         ]
         logged = (
             read_log(result, self.dependencies.log_reader(self.target, self.archive), options=choice.options)
-            if self.store
+            if self.stores is not None
             else None
         )
         candidates = propose_recovery(result, options=choice.options, tools=tool_versions, log_reading=logged)
@@ -263,12 +261,13 @@ class RecoverySession:
         )
 
     def _read_new_backups(self) -> str:
-        if not isinstance(self.store, ExternalBackupStore):
+        store = self.stores.store if self.stores is not None else None
+        if not isinstance(store, ExternalBackupStore):
             return ""
         request = self.dependencies.scan_request(self.target, taken_by=self.author, newest=_MAX_NEW_BACKUPS, at_once=1)
         dependencies = self.dependencies.for_external_backups(self.target, self.archive)
         try:
-            scan_until_verified(request, self.store.files, dependencies=dependencies)
+            scan_until_verified(request, store.files, dependencies=dependencies)
         except Cancelled:
             raise
         except EtcdDrError as error:
@@ -305,7 +304,7 @@ class RecoverySession:
     def find_lock(self) -> RecoveryLock | None:
         """Return the lock of an unfinished recovery, or None if there is no lock or the store cannot be read."""
         try:
-            return read_lock(self.archive) if self.store is not None else None
+            return read_lock(self.archive) if self.stores is not None else None
         except EtcdDrError:
             return None  # a recovery reports the error when it tries to acquire the lock
 
@@ -315,7 +314,7 @@ class RecoverySession:
         The error is set only if the decryption key is missing or unusable. A missing key does not rule out a restore,
         because the plan can be run on another machine that has the key.
         """
-        if snapshot is None or self.store is None or not snapshot.summary.is_encrypted:
+        if snapshot is None or self.stores is None or not snapshot.summary.is_encrypted:
             return None, ""
         problem = try_key(snapshot, self.archive, decoder=lambda: self.dependencies.decoder(self.target))
         if problem is None:
@@ -347,7 +346,7 @@ class RecoverySession:
         restores = snapshot is not None
         if plan.method in (RecoveryMethod.REBUILD, RecoveryMethod.REPLACE):
             snapshot = snapshot_with_companions(result, plan.chosen) or next(reversed(snapshots), None)
-        if snapshot is None or self.store is None:
+        if snapshot is None or self.stores is None:
             return plan
         differences = self.dependencies.find_differences(
             snapshot,
@@ -400,7 +399,7 @@ class RecoverySession:
     def with_recipients_for(self, plan: Plan) -> Self:
         encryption = self.target.encryption
         is_configured = not encryption.enabled or encryption.recipients or encryption.recipients_files
-        if is_configured or self.store is None or not self._takes_snapshot(plan):
+        if is_configured or self.stores is None or not self._takes_snapshot(plan):
             return self
         catalog = read_catalog(self.archive)
         restored = (snapshot for snapshot in catalog.all_snapshots if str(snapshot.id) == plan.facts.snapshot_id)
@@ -420,7 +419,7 @@ class RecoverySession:
         `put_back` lists existing files that the user wants to overwrite. If `put_back` is not empty and the snapshot's
         companion files cannot be read, an error is raised.
         """
-        if self.control_plane is None or self.store is None:
+        if self.control_plane is None or self.stores is None:
             return NO_MISSING_COMPANIONS
         missing = find_missing_companions(self.control_plane, snapshot.manifest.companions, deadline=_FILE_SECONDS)
         if not missing and not put_back:
@@ -469,4 +468,4 @@ class RecoverySession:
         apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
     ) -> AssessmentResult:
         dependencies = self.dependencies.for_assessment(self)
-        return assess_cluster(dependencies, self.layout, statements=statements, apply_trust=apply_trust)
+        return assess_cluster(dependencies, self.cluster, statements=statements, apply_trust=apply_trust)
