@@ -16,9 +16,23 @@ from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, key_value_table, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
-from etcd_dr.config.export import export_cluster_yaml, list_kit_prerequisites
+from etcd_dr.config.export import (
+    describe_store_credentials,
+    export_cluster_yaml,
+    list_kit_prerequisites,
+    list_store_files,
+)
 from etcd_dr.documents.kit import CreatedKitDocument, KitCheckDocument, KitCheckReportDocument
-from etcd_dr.domain.readiness.kit import CONFIG_NAME, NODES_CHECK, KitCheck, KitFacts, KitFile, KitResult, worst_result
+from etcd_dr.domain.readiness.kit import (
+    CONFIG_NAME,
+    NODES_CHECK,
+    KitCheck,
+    KitFacts,
+    KitFile,
+    KitResult,
+    KitStore,
+    worst_result,
+)
 from etcd_dr.domain.snapshots.keys import needed_keys
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
@@ -41,7 +55,7 @@ _CHECK_TITLES = {"log of changes": "change log"}
 def create(invocation: Invocation, options: commands.KitCreateCommand) -> None:
     program = find_release(options.archive)
     invocation.configured_target()  # Resolve the members too, because the kit lists them.
-    with open_cluster(invocation) as access:
+    with open_cluster(invocation, all_stores=True) as access:
         kit = _collect_kit_facts(access)
         configuration = export_cluster_yaml(access.target, cluster=access.cluster, signers=kit.signers)
     if program is not None:
@@ -56,6 +70,7 @@ def create(invocation: Invocation, options: commands.KitCreateCommand) -> None:
         ("cluster", kit.cluster),
         *(("written", str(path)) for path in written),
         *(("required file", f"{file.path} ({file.setting})") for file in kit.files),
+        *((f"store {store.name}", f"{store.url} requires {store.credentials}") for store in kit.redundant_stores),
         *(("required key", recipient) for recipient in kit.recipients),
         *(("older snapshots", key.summary) for key in kit.other_keys),
         *(("key for new snapshots", recipient) for recipient in kit.next_recipients),
@@ -119,7 +134,22 @@ def _collect_kit_facts(access: ClusterAccess) -> KitFacts:
         covered_until=changes.covered_until if changes is not None else None,
         server=target.server if target.server is not None and target.server.token_file else None,
         next_recipients=() if next_recipients & set(recipients) else tuple(sorted(next_recipients)),
+        stores=tuple(_describe_stores(access)),
     )
+
+
+def _describe_stores(access: ClusterAccess) -> Iterator[KitStore]:
+    for store, archive in zip(access.target.stores, access.archive.per_store, strict=True):
+        url = archive.store.url(archive.layout.root)
+        files = list_store_files(store.section) if access.target.copies else ()
+        yield KitStore(
+            name=store.name,
+            kind=store.section.kind,
+            url=url,
+            argument=shlex.quote(store.section.url_with_settings(url)),
+            credentials=describe_store_credentials(store.section),
+            files=tuple(KitFile(key, str(path)) for key, path in files),
+        )
 
 
 def check(invocation: Invocation, options: commands.KitCheckCommand) -> int:
@@ -172,7 +202,10 @@ def _run_kit_checks(invocation: Invocation, kit: Path) -> Iterator[KitCheck]:
         yield KitCheck("configuration", KitResult.PASSED, detail)
         yield from check_files(kit, list_kit_prerequisites(target))
     try:
-        with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
+        with (
+            cancel_on_signals() as cancellation,
+            open_cluster(invocation, invocation.context(cancellation), all_stores=True) as access,
+        ):
             ports = kit_ports(access.target, access.archive, invocation.environment)
             checks = list(check_kit(kit, ports=ports))
     except Cancelled:

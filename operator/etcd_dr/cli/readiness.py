@@ -45,7 +45,7 @@ _FactRows = Iterator[tuple[Cell, Cell]]
 
 
 def objectives(invocation: Invocation, options: ObjectivesCommand) -> int:
-    with open_cluster(invocation) as access:
+    with open_cluster(invocation, all_stores=True) as access:
         reading = read_store(access.target, access.archive)
     report = reading.objectives()
     recent_drills = reading.catalog.drills[: options.drills]
@@ -121,7 +121,7 @@ def readiness(invocation: Invocation) -> int:
         invocation.target(needs_nodes=True)
     except (NodeError, MemberUnreachable) as error:
         nodes = (NodeAccess("", "", Failure.of(error)),)
-    with open_cluster(invocation) as access:
+    with open_cluster(invocation, all_stores=True) as access:
         reading = read_store(access.target, access.archive, with_recoveries=True)
         nodes = nodes or node_access(access.target, access.context)
         source = reading.catalog.newest_verified
@@ -193,3 +193,5 @@ def _readiness_rows(readiness: Readiness) -> _FactRows:
         )
     if source is not None:
         yield "snapshot", f"{source.id} ({source.level})"
+    if readiness.redundancy is not None:
+        yield "stores", readiness.redundancy.summary

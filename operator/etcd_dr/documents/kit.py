@@ -6,7 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument
+from etcd_dr.documents.kit_metadata import KitStoreDocument
 from etcd_dr.documents.snapshots import NeededKeyDocument
 from etcd_dr.domain.readiness.kit import KitCheck, KitFacts, KitFile, KitResult
 
@@ -31,6 +34,8 @@ class CreatedKitDocument(JsonDocument):
     snapshot_id: str | None
     needed_keys: list[NeededKeyDocument]
     signers: list[str]
+    stores: list[KitStoreDocument] = Field(default=[], exclude_if=lambda stores: not stores)
+    """All stores, if the cluster has copies."""
 
     @classmethod
     def of(cls, kit: KitFacts, directory: Path, files: Sequence[Path]) -> Self:
@@ -43,6 +48,7 @@ class CreatedKitDocument(JsonDocument):
             snapshot_id=kit.snapshot_id,
             needed_keys=[NeededKeyDocument.of(key) for key in kit.other_keys],
             signers=[signer.line for signer in kit.signers],
+            stores=[KitStoreDocument.of(store) for store in kit.redundant_stores],
         )
 
 

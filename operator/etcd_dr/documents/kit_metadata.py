@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Literal, Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument
-from etcd_dr.domain.readiness.kit import KitArchive, KitFacts
+from etcd_dr.domain.readiness.kit import KitArchive, KitFacts, KitStore
 
 
 class KitArchiveDocument(JsonDocument):
@@ -15,6 +17,18 @@ class KitArchiveDocument(JsonDocument):
     @classmethod
     def of(cls, archive: KitArchive) -> Self:
         return cls(name=archive.name, unpacked_bytes=archive.unpacked_bytes)
+
+
+class KitStoreDocument(JsonDocument):
+    name: str
+    url: str
+    credentials: str
+    files: list[str]
+
+    @classmethod
+    def of(cls, store: KitStore) -> Self:
+        files = [file.path for file in store.files]
+        return cls(name=store.name, url=store.url, credentials=store.credentials, files=files)
 
 
 class KitMetadataDocument(JsonDocument):
@@ -31,6 +45,8 @@ class KitMetadataDocument(JsonDocument):
     recipients: tuple[str, ...]
     peer_urls: list[str]
     archive: KitArchiveDocument | None
+    stores: list[KitStoreDocument] = Field(default=[], exclude_if=lambda stores: not stores)
+    """All stores, if the cluster has copies."""
 
     @classmethod
     def of(cls, kit: KitFacts) -> Self:
@@ -44,4 +60,5 @@ class KitMetadataDocument(JsonDocument):
             recipients=kit.recipients,
             peer_urls=[url for member in kit.topology for url in member.peer_urls],
             archive=KitArchiveDocument.of(kit.archive) if kit.archive is not None else None,
+            stores=[KitStoreDocument.of(store) for store in kit.redundant_stores],
         )

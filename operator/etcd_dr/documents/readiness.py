@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated, Self
 
-from pydantic import PlainSerializer
+from pydantic import Field, PlainSerializer
 
 from etcd_dr.documents.base import Duration, ExactTimestamp, JsonDocument, Number, Seconds
 from etcd_dr.documents.verification import ListedDrillDocument
 from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus, RpoStatus, RtoBasis, RtoStatus
+from etcd_dr.domain.readiness.redundancy import Redundancy, SnapshotPresence
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
 from etcd_dr.domain.readiness.verdict import (
     Readiness,
@@ -172,6 +173,33 @@ class ReadinessReasonDocument(JsonDocument):
         return cls(code=reason.code, weight=reason.severity, summary=reason.summary, next_step=reason.next_step)
 
 
+class StorePresenceDocument(JsonDocument):
+    name: str
+    url: str
+    snapshot: SnapshotPresence
+
+
+class RedundancyDocument(JsonDocument):
+    """The stores that hold the newest verified snapshot. `unknown` counts the stores that could not be read."""
+
+    present: int
+    unknown: int
+    total: int
+    stores: list[StorePresenceDocument]
+
+    @classmethod
+    def of(cls, redundancy: Redundancy) -> Self:
+        return cls(
+            present=redundancy.count(SnapshotPresence.PRESENT),
+            unknown=redundancy.count(SnapshotPresence.UNKNOWN),
+            total=len(redundancy.stores),
+            stores=[
+                StorePresenceDocument(name=store.name, url=store.url, snapshot=store.presence)
+                for store in redundancy.stores
+            ],
+        )
+
+
 class ReadinessDocument(JsonDocument):
     version: int = 1
     cluster: str
@@ -187,6 +215,7 @@ class ReadinessDocument(JsonDocument):
     loss_at_worst_seconds: Duration | None
     estimate: RecoveryEstimateDocument | None
     reasons: list[ReadinessReasonDocument]
+    redundancy: RedundancyDocument | None = Field(default=None, exclude_if=lambda value: value is None)
 
     @classmethod
     def of(cls, readiness: Readiness) -> Self:
@@ -205,4 +234,5 @@ class ReadinessDocument(JsonDocument):
             loss_at_worst_seconds=None if readiness.rpo is None else readiness.rpo.projected,
             estimate=None if readiness.estimate is None else RecoveryEstimateDocument.of(readiness.estimate),
             reasons=[ReadinessReasonDocument.of(reason) for reason in readiness.reasons],
+            redundancy=None if readiness.redundancy is None else RedundancyDocument.of(readiness.redundancy),
         )

@@ -83,6 +83,18 @@ class KitFile:
 
 
 @dataclass(frozen=True, slots=True)
+class KitStore:
+    """One of the cluster's stores. `argument` is its URL as a shell argument for `--store`."""
+
+    name: str
+    kind: str
+    url: str
+    argument: str
+    credentials: str
+    files: tuple[KitFile, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class KitArchive:
     """A self-contained etcd-dr archive for machines without Python, etcd binaries or network access."""
 
@@ -126,6 +138,13 @@ class KitFacts:
     server: DistributionServer | None = None
     """The k3s or RKE2 server whose restore command must be used, or None if the standard etcd tools are used."""
     archive: KitArchive | None = None
+    stores: tuple[KitStore, ...] = ()
+    """All stores, starting with the main store."""
+
+    @property
+    def redundant_stores(self) -> tuple[KitStore, ...]:
+        """All stores if the cluster has copies, and otherwise none."""
+        return self.stores if len(self.stores) > 1 else ()
 
 
 def worst_result(checks: Sequence[KitCheck]) -> KitResult:

@@ -15,6 +15,7 @@ from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint_parts
 
+_STORE_EXTRAS = {"azure", "gcs"}
 _REVISION_BUMP = 1_000_000_000
 """The amount by which a manual restore increases the revision.
 
@@ -41,6 +42,7 @@ def _introduction(facts: KitFacts) -> Iterator[str]:
     yield f"# Recover the etcd cluster {facts.cluster}"
     yield f"\nCreated {facts.created_at:%Y-%m-%d %H:%M} UTC by {facts.created_by} with etcd-dr {facts.tool_version}."
     yield f"Snapshot store: {facts.store_argument}"
+    yield from (f"Copy in store {store.name}: {store.argument}" for store in facts.stores[1:])
     yield (
         "\nThis break-glass kit contains no secrets. A recovery requires access to the store, the keys listed "
         "below, and access to the nodes. It does not require the Kubernetes API or the operator."
@@ -70,13 +72,11 @@ def _prerequisites_section(facts: KitFacts) -> Iterator[str]:
         yield f"- The private key for {keys}, to decrypt snapshots taken after this kit was created."
     for file in facts.files:
         yield f"- `{_sanitize_inline_code(file.path)}` ({file.setting})"
-    yield (
-        "- Credentials for the store, with list, read, write and delete permissions. A recovery keeps its lock "
-        "and its journal in the store."
-    )
-    yield "  If you have only read access, add `--without-store` to `recover run` and `recover resume`."
+    yield from _store_prerequisites(facts)
     if facts.archive is None:
         yield f"- etcd-dr {facts.tool_version} or later."
+        if extras := ",".join(sorted({store.kind for store in facts.stores} & _STORE_EXTRAS)):
+            yield f"  If you install it with pip, include the extras: `etcd-dr[{extras}]`."
     else:
         yield (
             f"- `{facts.archive.name}` from this directory, if etcd-dr is not installed. It does not require Python "
@@ -88,6 +88,23 @@ def _prerequisites_section(facts: KitFacts) -> Iterator[str]:
             "cannot restore a snapshot without it."
         )
     yield from _required_tools(facts)
+
+
+def _store_prerequisites(facts: KitFacts) -> Iterator[str]:
+    if facts.redundant_stores:
+        yield (
+            "- Credentials for at least one of these stores, with list, read, write and delete permissions. A "
+            "recovery keeps its lock and its journal in every store that it can reach."
+        )
+    else:
+        yield (
+            "- Credentials for the store, with list, read, write and delete permissions. A recovery keeps its lock "
+            "and its journal in the store."
+        )
+    yield "  If you have only read access, add `--without-store` to `recover run` and `recover resume`."
+    for store in facts.stores:
+        yield f"  - `{_sanitize_inline_code(store.url)}` requires {store.credentials}."
+        yield from (f"    - `{_sanitize_inline_code(file.path)}` ({file.setting})" for file in store.files)
 
 
 def _required_tools(facts: KitFacts) -> Iterator[str]:
@@ -137,6 +154,12 @@ def _recovery_section(facts: KitFacts) -> Iterator[str]:
             "point in time that is in the store."
         )
         yield "To undo an accidental deletion, specify a time one second before the deletion."
+    if facts.redundant_stores:
+        names = ", ".join(f"`{store.name}`" for store in facts.stores)
+        yield (
+            "\nThese commands use the newest data in any store that they can read, so they also work if a store is "
+            f"lost. To restore from one specific store, add `--store NAME` with one of these names: {names}."
+        )
     yield "\nDo not start, wipe or reinstall a node manually until you have read the output of `recover assess`."
     yield (
         "Stopping a member does not delete its data. If a member has lost its data, you can replace the member "

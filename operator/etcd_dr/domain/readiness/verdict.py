@@ -32,6 +32,7 @@ from etcd_dr.domain.readiness.objectives import (
     evaluate_rpo,
     evaluate_rto,
 )
+from etcd_dr.domain.readiness.redundancy import Redundancy, SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.retention.policy import RetentionPolicy, forecast_retention
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.evaluation import (
@@ -64,6 +65,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 _LIST_SNAPSHOTS_HINT = hint("List the snapshots and their verification results:", ShellCommand("etcd-dr snapshot list"))
 _MASS_DELETION_PERCENT = 50.0
+_COPY_GRACE_PERIOD = timedelta(minutes=30)
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,6 +182,11 @@ def _blocker(code: str, summary: str, next_step: str = "") -> ReadinessReason:
     return ReadinessReason(code, ReadinessSeverity.BLOCKER, summary, next_step)
 
 
+def _blocker_if_all_stores_read(facts: ReadinessFacts) -> Callable[[str, str, str], ReadinessReason]:
+    """Return the builder for a reason about absent snapshots, which may still exist in an unreadable store."""
+    return _unknown if any(store.failure for store in facts.catalog_or_empty.stores) else _blocker
+
+
 def _to_reason(evaluation: Finding | BackupEvaluation) -> ReadinessReason:
     build_reason = _note if evaluation.severity is Severity.INFO else _warning
     return build_reason(evaluation.code, evaluation.summary, evaluation.next_step)
@@ -224,12 +231,47 @@ def _check_store(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 
 @_rule
+def _check_unreadable_stores(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    """Report each of several stores that cannot be read. Any one store is sufficient for a recovery."""
+    build_reason = _unknown if facts.source is None else _warning
+    for store in facts.catalog_or_empty.stores:
+        if store.failure is not None:
+            summary = f"cannot read store {store.name}, so its contents are unknown: {store.failure.message}"
+            check = hint("Check the store:", ShellCommand(f"etcd-dr config check --store {store.name}"))
+            yield build_reason("store.unreachable", summary, store.failure.next_step or check)
+
+
+@_snapshot_rule
+def _check_redundancy(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
+    redundancy = evaluate_redundancy(facts.catalog_or_empty, source)
+    for store in redundancy.stores if redundancy is not None else ():
+        next_step = hint("Copy it from another store:", ShellCommand(f"etcd-dr snapshot copy --to {store.name}"))
+        if store.presence is SnapshotPresence.DAMAGED:
+            yield _warning("copy.damaged", f"snapshot {source.id} is damaged in store {store.name}", next_step)
+        elif store.presence is SnapshotPresence.MISSING:
+            build_reason = _warning if _is_copy_overdue(facts, store.name) else _note
+            yield build_reason("copy.missing", f"store {store.name} does not have snapshot {source.id}", next_step)
+
+
+def _is_copy_overdue(facts: ReadinessFacts, store: str) -> bool:
+    """Return whether a store is further behind than a copy in progress would explain."""
+    for snapshot in reversed(facts.catalog_or_empty.snapshots):
+        if not snapshot.is_verified:
+            continue
+        if any(location.store == store for location in snapshot.locations):
+            return False
+        if facts.now - snapshot.finished_at > _COPY_GRACE_PERIOD:
+            return True
+    return True
+
+
+@_rule
 def _check_hidden_snapshots(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     finding = evaluate_hidden(facts.catalog_or_empty)
     if finding is None:
         return
     if facts.catalog_or_empty.hidden and facts.source is None:
-        yield _blocker(finding.code, finding.summary, finding.next_step)
+        yield _blocker_if_all_stores_read(facts)(finding.code, finding.summary, finding.next_step)
     else:
         yield _to_reason(finding)
 
@@ -248,7 +290,7 @@ def _check_verified_snapshot_exists(facts: ReadinessFacts) -> Iterator[Readiness
         code = "signature.none"
     else:
         code = "snapshot.none"
-    yield _blocker(code, evaluation.summary, evaluation.next_step)
+    yield _blocker_if_all_stores_read(facts)(code, evaluation.summary, evaluation.next_step)
 
 
 @_rule
@@ -675,6 +717,8 @@ class Readiness:
     rto: RtoStatus | None
     estimate: RecoveryTimeEstimate | None
     reasons: tuple[ReadinessReason, ...]
+    redundancy: Redundancy | None = None
+    """The stores that hold `source`, or None if the cluster has no copies."""
 
     @property
     def summary(self) -> str:
@@ -704,6 +748,7 @@ def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
         rto=rto,
         estimate=estimate,
         reasons=reasons,
+        redundancy=evaluate_redundancy(facts.catalog_or_empty, source),
     )
 
 
