@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from etcd_dr.domain.layout import ClusterLayout
@@ -47,7 +47,11 @@ class GivenToolset:
     companions: CompanionRequest | None = None
     key_files: KeyFiles | None = None
     login: EtcdLogin | None = None
+    given_archive: Archive | None = None
+
+    def with_archive(self, archive: Archive) -> GivenToolset:
+        return replace(self, store=archive.store, layout=archive.layout, given_archive=archive)
 
     @property
     def archive(self) -> Archive:
-        return Archive(self.store, self.layout, self.context)
+        return self.given_archive or Archive(self.store, self.layout, self.context)

@@ -30,9 +30,11 @@ from etcd_dr.domain.maintenance.alarm import SpaceAlarm
 from etcd_dr.domain.maintenance.plan import DefragmentationBlocker, DefragmentationPlan, PlannedDefragmentation
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size
 from etcd_dr.errors import Busy, Cancelled, EtcdError
+from etcd_dr.wiring.copies import open_archives
 from etcd_dr.wiring.maintenance import maintenance_ports
 from etcd_dr.wiring.members import check_members
 from etcd_dr.workflows.maintenance.defragment import Defragmenter
+from etcd_dr.workflows.store_writes import with_more_stores
 
 _WRITES_BLOCKED_EXIT_STATUS = 1
 
@@ -56,8 +58,9 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
                 "health` will not show the defragmentation result."
             )
         else:
-            access = stack.enter_context(open_cluster(invocation, context, by_members=True))
-            archive = access.archive
+            access = stack.enter_context(open_cluster(invocation, context, by_members=True, all_stores=True))
+            unselected = open_archives(target.unselected_stores, context, cluster=access.cluster, trust=target.trust)
+            archive = with_more_stores(access.archive, stack.enter_context(unselected))
             snapshot_facts = SnapshotFactsReader(access.target, access.archive).read()
             cluster = access.cluster
         defragmenter = Defragmenter(

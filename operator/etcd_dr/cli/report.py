@@ -49,7 +49,7 @@ def report(invocation: Invocation, options: ReportCommand) -> int:
     for name in clusters:
         cluster_invocation = Invocation(invocation.options.replace(cluster=name), invocation.process)
         try:
-            with open_cluster(cluster_invocation) as access:
+            with open_cluster(cluster_invocation, all_stores=True) as access:
                 written.append(
                     _write_cluster_report(
                         cluster_invocation, access, month, options.to.absolute(), overwrite=options.overwrite

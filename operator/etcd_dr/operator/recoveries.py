@@ -72,6 +72,7 @@ from etcd_dr.operator.logs import error_fields, log_failure, wrap_error
 from etcd_dr.operator.requests import RequestDependencies, RequestWatch
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_target_store
+from etcd_dr.wiring.copies import open_or_defer, with_copies
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.wiring.session import ConfiguredSessionDependencies, parse_plan_choice
@@ -530,8 +531,15 @@ def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: C
     with closing(open_statefulset(pods)) as statefulset:
         require_recovery_permissions(statefulset)
     with ExitStack() as stack:
-        store = stack.enter_context(closing(open_target_store(target, context)))
-        archive = Archive(store, layout_of(target.require_store(), target.name or ""), context)
+        # The copies must remain usable if the main store's credentials are lost.
+        store = (
+            open_or_defer(target.stores[0], context, target.trust)
+            if target.copies
+            else open_target_store(target, context)
+        )
+        stack.callback(store.close)
+        main = Archive(store, layout_of(target.require_store(), target.name or ""), context)
+        archive = stack.enter_context(with_copies(main, target))
         plane = stack.enter_context(closing(open_control_plane(target, context)))
         yield RecoverySession(
             target,

@@ -36,6 +36,7 @@ from etcd_dr.wiring.members import (
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host, snapshot_limits
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval
+from etcd_dr.workflows.store_writes import with_more_stores
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.readiness.kit import KitPorts
@@ -181,12 +182,17 @@ def recovery_journal(
     lists the IDs of recoveries to accept without a trusted signature.
     """
     from etcd_dr.adapters.journal import DirectoryJournal
+    from etcd_dr.workflows.journal.replicated import ReplicatedJournal
     from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 
     local = DirectoryJournal(recoveries_dir(state_dir, cluster))
     if archive is None:
         return local
-    remote = StoreJournal(archive, trust_unsigned=trust_unsigned)
+    remote: ReplicatedJournal | StoreJournal
+    if archive.copies:
+        remote = ReplicatedJournal(archive, local, trust_unsigned=trust_unsigned)
+    else:
+        remote = StoreJournal(archive, trust_unsigned=trust_unsigned)
     return MirroredJournal(local, remote, archive.context, read_only=read_only, require_trusted=remote.require_trusted)
 
 
@@ -204,6 +210,7 @@ def recovery_ports(
     state_dir: Path,
     without_store: bool = False,
     trust_unsigned: Collection[str] = (),
+    unselected_stores: tuple[Archive, ...] = (),
 ) -> RecoveryPorts:
     """Return the dependencies for running, resuming or aborting a recovery.
 
@@ -230,7 +237,7 @@ def recovery_ports(
 
     pods = target.control_plane.pods if target.control_plane is not None else None
     tools = ConfiguredToolset(target, context, archive)
-    journal_store = None if without_store else archive
+    journal_store = None if without_store or archive is None else with_more_stores(archive, unselected_stores)
     return RecoveryPorts(
         tools=tools.with_identities(),
         etcd=etcd,
@@ -246,4 +253,5 @@ def recovery_ports(
         has_store=archive is not None,
         without_store=without_store,
         limits=recovery_limits(target),
+        unselected_stores=unselected_stores,
     )

@@ -59,7 +59,7 @@ class ConfiguredSessionDependencies:
         return RecoveryLogReader(archive, decoder=lambda: self.decoder(target), feeds=feeds)
 
     def journal(self, session: RecoverySession) -> JournalStore:
-        return recovery_journal(session.stores, session.cluster, state_dir=session.state_dir)
+        return recovery_journal(session.shared_archive, session.cluster, state_dir=session.state_dir)
 
     def scan_request(self, target: Target, *, taken_by: str, newest: int, at_once: int) -> BackupScanRequest:
         return make_scan_request(target, taken_by=taken_by, newest=newest, at_once=at_once)
@@ -80,6 +80,7 @@ class ConfiguredSessionDependencies:
             state_dir=session.state_dir,
             without_store=session.without_store,
             trust_unsigned=trust_unsigned,
+            unselected_stores=session.unselected_stores,
         )
 
     def is_statefulset_held(self, section: PodsSection) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Mapping
+from copy import copy
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -74,6 +75,12 @@ class ConfiguredToolset:
         self._archive = archive
         self._guard = guard
         self._environ = environ
+
+    def with_archive(self, archive: Archive) -> Self:
+        """Return a toolset for another store. It shares the dependencies that have already been built."""
+        toolset = copy(self)
+        toolset.archive = archive.with_context(self.context)
+        return toolset
 
     def with_identities(self) -> Self:
         """Load the private keys eagerly, to fail fast on an unusable key file. Returns self."""

@@ -71,6 +71,7 @@ def _run_checks(session: RecoverySession, choice: RecoveryChoice) -> Iterator[Ki
             ports=ports,
             node_error=session.node_error,
             must_bump=not choice.options.no_bump,
+            is_locked=overview.lock is not None,
         )
     )
     if overview.assessment.is_talos:

@@ -362,7 +362,7 @@ def status(invocation: Invocation, options: RecoverStatusCommand) -> int:
         journal = session.journal()
         cluster = session.cluster
         now = session.context.clock.now()
-        archive = session.stores
+        archive = session.shared_archive
         if options.recovery is not None:
             recovery_id = session.resolve_recovery_id(options.recovery) or options.recovery
             recovery = read_recovery(recovery_id, journal, archive=archive)

@@ -28,6 +28,7 @@ from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring import layout_of
+from etcd_dr.wiring.copies import open_archives, with_copies
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.session import ConfiguredSessionDependencies
 from etcd_dr.workflows.archive import Archive
@@ -80,8 +81,14 @@ def open_session(
             target, store, context, needs_store=nodes in (NodeSearch.REQUIRED, NodeSearch.CHECKED)
         )
         archive = None
+        unselected: tuple[Archive, ...] = ()
         if store is not None:
-            archive = Archive(store, layout_of(target.require_store(), cluster), context)
+            section = target.require_store()
+            unselected = stack.enter_context(
+                open_archives(target.unselected_stores, context, cluster=cluster, trust=target.trust)
+            )
+            selected = Archive(store, layout_of(section, cluster), context, name=section.name if unselected else "")
+            archive = stack.enter_context(with_copies(selected, target))
         node_error = None
         if _should_discover_nodes(invocation, target, nodes):
             target, node_error = _discover_nodes(invocation, target, archive, context, nodes)
@@ -103,6 +110,7 @@ def open_session(
             complete_commands=invocation.hints.complete,
             note=invocation.note,
             node_error=node_error,
+            unselected_stores=unselected,
         )
 
 

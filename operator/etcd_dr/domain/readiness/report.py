@@ -302,6 +302,7 @@ class MonthlyReport:
     tool_versions: tuple[str, ...]
     counts_by_platform: Mapping[str, int]
     deletions_recorded_since: datetime | None
+    unreadable_stores: tuple[str, ...] = ()
 
     @property
     def since(self) -> datetime | None:
@@ -392,6 +393,8 @@ class MonthlyReport:
         def format_time(timestamp: datetime) -> str:
             return f"{self.month.local(timestamp):%Y-%m-%d %H:%M}"
 
+        for store in self.unreadable_stores:
+            yield f"Store {store} could not be read. This report omits backups that are recorded only in that store."
         if self.until < self.month.end:
             yield f"The month is not over. This report covers the period up to {format_time(self.until)}."
         if since is None and self.taken:

@@ -163,6 +163,7 @@ def build_monthly_report(facts: MonthFacts, settings: ReportSettings) -> Monthly
         tool_versions=_distinct_versions(snapshot.summary.tool_version for snapshot in existing),
         counts_by_platform=_count_values(snapshot.summary.platform for snapshot in existing),
         deletions_recorded_since=facts.deletions_recorded_since,
+        unreadable_stores=tuple(store.name for store in catalog.stores if store.failure is not None),
     )
 
 

@@ -16,6 +16,7 @@ from enum import StrEnum
 
 from etcd_dr.domain.changes.findings import evaluate_change_log
 from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings
+from etcd_dr.domain.copies.lag import MAX_COPY_LAG
 from etcd_dr.domain.external_backups.evaluation import evaluate_external_files
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.findings import Finding, Severity
@@ -65,7 +66,6 @@ from etcd_dr.hints import ShellCommand, hint
 
 _LIST_SNAPSHOTS_HINT = hint("List the snapshots and their verification results:", ShellCommand("etcd-dr snapshot list"))
 _MASS_DELETION_PERCENT = 50.0
-_COPY_GRACE_PERIOD = timedelta(minutes=30)
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,7 +238,7 @@ def _check_unreadable_stores(facts: ReadinessFacts) -> Iterator[ReadinessReason]
         if store.failure is not None:
             summary = f"cannot read store {store.name}, so its contents are unknown: {store.failure.message}"
             check = hint("Check the store:", ShellCommand(f"etcd-dr config check --store {store.name}"))
-            yield build_reason("store.unreachable", summary, store.failure.next_step or check)
+            yield build_reason("copy.unreadable", summary, store.failure.next_step or check)
 
 
 @_snapshot_rule
@@ -260,7 +260,7 @@ def _is_copy_overdue(facts: ReadinessFacts, store: str) -> bool:
             continue
         if any(location.store == store for location in snapshot.locations):
             return False
-        if facts.now - snapshot.finished_at > _COPY_GRACE_PERIOD:
+        if facts.now - snapshot.finished_at > MAX_COPY_LAG:
             return True
     return True
 

@@ -57,6 +57,7 @@ from etcd_dr.domain.recovery.source_choice import (
     SurvivorChoice,
     choose_snapshot,
     choose_survivor,
+    describe_unreadable_stores,
     format_restore_point_flags,
     unreadable_member_notes,
 )
@@ -275,6 +276,7 @@ def _candidate_from_member(
     reasons: tuple[str, ...],
     loss: Loss,
 ) -> Candidate:
+    unreadable_stores = describe_unreadable_stores(situation.catalog.value)
     size = member.database_bytes or 0
     preconditions = first + situation.check_preconditions(situation.rebuild_compatibility, source_bytes=size) + last
     revision = f"revision {member.revision}" if member.revision is not None else "revision not yet known"
@@ -293,7 +295,8 @@ def _candidate_from_member(
         way=RecoveryMethod.REBUILD,
         target=member.name,
         summary=f"rebuild the cluster from the data of {member.name} ({revision}){suffix}",
-        reasons=reasons,
+        warnings=unreadable_stores,
+        reasons=(*unreadable_stores, *reasons),
         loss=loss,
         expected_seconds=situation.estimate_seconds(
             source_seconds=size / situation.rates.snapshot_bytes_per_second, plain_bytes=size

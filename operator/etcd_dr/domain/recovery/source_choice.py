@@ -225,7 +225,16 @@ def choose_snapshot(
     """
     choice = _with_log(_choose_snapshot(catalog, known_cluster_ids, options, log_result), log_result)
     caution = catalog.cautions.get(choice.snapshot.summary.id) if choice.snapshot is not None else None
-    return choice if caution is None else replace(choice, warnings=(caution.message,))
+    cautions = () if caution is None else (caution.message,)
+    return replace(choice, warnings=(*cautions, *describe_unreadable_stores(catalog)))
+
+
+def describe_unreadable_stores(catalog: Catalog | None) -> tuple[str, ...]:
+    return tuple(
+        f"store {store.name} could not be read and may hold newer data: {store.failure.message}"
+        for store in (catalog.stores if catalog is not None else ())
+        if store.failure is not None
+    )
 
 
 def _with_log(choice: SnapshotChoice, log_result: LogReadResult | None) -> SnapshotChoice:
@@ -300,7 +309,9 @@ def _choose_snapshot(
         # This selects the newest snapshot of this cluster, or else the newest snapshot of any cluster.
         best = min(with_flags, key=lambda choice: len(choice.preconditions.required_flags))
         return replace(best, reasons=_truncate_skipped(skipped))
-    return SnapshotChoice(None, (), Preconditions(_explain_no_snapshot(catalog, skipped)))
+    return SnapshotChoice(
+        None, (), Preconditions(hint(*describe_unreadable_stores(catalog), _explain_no_snapshot(catalog, skipped)))
+    )
 
 
 def _explain_no_snapshot(catalog: Catalog, skipped: Sequence[str]) -> str:

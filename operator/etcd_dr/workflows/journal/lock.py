@@ -1,16 +1,42 @@
-"""A store-backed lock (`recoveries/lock.json`) that prevents concurrent recoveries of a cluster."""
+"""A store-backed lock (`recoveries/lock.json`) that prevents concurrent recoveries of a cluster.
+
+If the cluster has several stores, a recovery takes the lock in every store that it can reach. A store that is down when
+the recovery finishes keeps its lock. That lock is ignored if the journal in any store shows that the recovery is over.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import MAX_LOCK_BYTES, RecoveryLock, parse_recovery_record
+from etcd_dr.domain.recovery.journal import (
+    MAX_LOCK_BYTES,
+    JournalProgress,
+    RecoveryLock,
+    is_recovery_id,
+    parse_recovery_record,
+)
 from etcd_dr.domain.timestamps import format_rfc3339_exact
-from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, RecoveryLocked, StoreDenied
+from etcd_dr.errors import (
+    EtcdDrError,
+    JournalDamaged,
+    ManifestVersionUnknown,
+    ObjectExists,
+    ObjectLocked,
+    ObjectMissing,
+    RecoveryLocked,
+    StoreDenied,
+    StoreError,
+)
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.fallback import StoreReadResult, call_store, read_all_stores
+from etcd_dr.workflows.journal.store import StoreJournal
+from etcd_dr.workflows.store_writes import STORE_FAILURES, all_writes_failed_error, retry_store
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,13 +51,61 @@ class AcquiredRecoveryLock:
     is_atomic: bool
     taken_from: RecoveryLock | None = None
     is_new: bool = False
+    skipped: tuple[tuple[Archive, EtcdDrError], ...] = ()
+    """The stores that could not be locked."""
+
+    def has_skipped(self, store: Archive) -> bool:
+        return any(skipped.name == store.name for skipped, _ in self.skipped)
 
 
 def lock_key(layout: ClusterLayout) -> str:
     return f"{layout.recoveries}lock.json"
 
 
-def read_lock(archive: Archive) -> RecoveryLock | None:
+def read_lock(archive: Archive, *, include_leftover: bool = False) -> RecoveryLock | None:
+    """Return the lock that is held in any readable store. Raises StoreError if no store can be read.
+
+    If `include_leftover` is set and no recovery is in progress, a lock left by a finished recovery is returned.
+    """
+    if not archive.copies:
+        return _read_store_lock(archive)
+    locks = [result.value for result in _read_locks(archive) if result.value is not None]
+    finished_ids = _finished_recoveries(archive, locks)
+    held = [lock for lock in locks if lock.recovery_id not in finished_ids]
+    # After a takeover, a store that was down still names the previous holder.
+    return max(held or (locks if include_leftover else []), key=lambda lock: lock.since, default=None)
+
+
+def _read_locks(archive: Archive) -> list[StoreReadResult[RecoveryLock | None]]:
+    def read(store: Archive) -> RecoveryLock | None:
+        try:
+            return _read_store_lock(store)
+        except JournalDamaged as error:
+            raise StoreError(f"the recovery lock is damaged: {error.message}", next_step=error.next_step) from error
+
+    results = read_all_stores(archive, read, description="the recovery lock")
+    for result in results:
+        if isinstance(result.error, ManifestVersionUnknown):  # A newer release may be running a recovery.
+            raise result.error
+    return results
+
+
+def _finished_recoveries(archive: Archive, locks: Sequence[RecoveryLock]) -> set[str]:
+    def is_finished(recovery_id: str, store: Archive) -> bool:
+        try:
+            return JournalProgress.of(StoreJournal(store).entries(recovery_id)).state.is_terminal
+        except JournalDamaged:
+            return False
+
+    finished_ids = set()
+    for recovery_id in filter(is_recovery_id, {lock.recovery_id for lock in locks}):
+        results = read_all_stores(archive, partial(is_finished, recovery_id), description="the recovery journal")
+        if any(result.value for result in results):
+            finished_ids.add(recovery_id)
+    return finished_ids
+
+
+def _read_store_lock(archive: Archive) -> RecoveryLock | None:
     store = archive.store
     key = lock_key(archive.layout)
     try:
@@ -45,23 +119,88 @@ def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool =
     """Acquire the recovery lock, or return it if the caller already holds it.
 
     A lock holder is identified by its user and state directory. If someone else holds the lock, RecoveryLocked is
-    raised, unless `take_over` is set and the lock belongs to the same recovery. Raises StoreError if the store is
-    unavailable.
+    raised, unless `take_over` is set and the lock belongs to the same recovery. Raises StoreError if no store is
+    available.
 
     The lock is held until the recovery finishes or is aborted. It never expires, because the recovery may be waiting
     for a manual step.
     """
+    if archive.copies:
+        return _acquire_in_all_stores(archive, requested, take_over=take_over)
     is_atomic = archive.store.guarantees().put_if_absent
-    current = read_lock(archive)
+    current = _read_store_lock(archive)
     if current is None:
         _create_lock(archive, requested)
         return AcquiredRecoveryLock(requested, is_atomic, is_new=True)
-    if (current.recovery_id, current.by, current.place) == (requested.recovery_id, requested.by, requested.place):
+    if _has_same_holder(current, requested):
         return AcquiredRecoveryLock(current, is_atomic)
     if current.recovery_id != requested.recovery_id or not take_over:
         raise _locked_error(archive, current, requested)
     archive.store.put(lock_key(archive.layout), canonical_json(requested), if_absent=False)
     return AcquiredRecoveryLock(requested, is_atomic, taken_from=current)
+
+
+def _has_same_holder(first: RecoveryLock, second: RecoveryLock) -> bool:
+    return (first.recovery_id, first.by, first.place) == (second.recovery_id, second.by, second.place)
+
+
+def _acquire_in_all_stores(archive: Archive, requested: RecoveryLock, *, take_over: bool) -> AcquiredRecoveryLock:
+    # With a fixed order, two concurrent recoveries cannot each win a different store.
+    results = sorted(_read_locks(archive), key=lambda result: result.archive.store.url(result.archive.layout.root))
+    finished_ids = _finished_recoveries(archive, [result.value for result in results if result.value is not None])
+    holds_any = any(result.value and result.value.recovery_id == requested.recovery_id for result in results)
+    available = []
+    skipped: list[tuple[Archive, EtcdDrError]] = []
+    for result in results:
+        current = result.value
+        if result.error is not None:
+            skipped.append((result.archive, result.error))
+        elif current is None or current.recovery_id in finished_ids or _has_same_holder(current, requested):
+            available.append(result.archive)
+        elif not (take_over and holds_any):
+            raise _locked_error(result.archive, current, requested, holds_other_store=holds_any)
+        elif current.recovery_id == requested.recovery_id:
+            available.append(result.archive)
+        else:  # Two recoveries each locked the only store that they could reach. It must be possible to end them.
+            skipped.append((result.archive, _locked_error(result.archive, current, requested)))
+
+    def acquire(store: Archive) -> AcquiredRecoveryLock:
+        for recovery_id in finished_ids:
+            release_lock(store, recovery_id)
+        return acquire_lock(store, requested, take_over=take_over)
+
+    acquired = []
+    with ExitStack() as rollback:
+        for store in available:
+            try:
+                acquired.append(call_store(store, acquire))
+            except STORE_FAILURES as error:
+                skipped.append((store, error))
+                continue
+            if acquired[-1].is_new:
+                rollback.callback(release_all_locks, store, requested.recovery_id)
+        rollback.pop_all()
+    if not acquired:
+        raise all_writes_failed_error(skipped, "the recovery lock")
+    return AcquiredRecoveryLock(
+        acquired[0].lock,
+        is_atomic=any(lock.is_atomic for lock in acquired),
+        taken_from=next((lock.taken_from for lock in acquired if lock.taken_from is not None), None),
+        is_new=all(lock.is_new for lock in acquired),
+        skipped=tuple(skipped),
+    )
+
+
+def release_all_locks(archive: Archive, recovery_id: str) -> list[tuple[Archive, EtcdDrError]]:
+    """Release the recovery's lock in every store, and return the stores in which that failed."""
+    failures: list[tuple[Archive, EtcdDrError]] = []
+    request = call_store if archive.copies else retry_store
+    for store in archive.per_store:
+        try:
+            request(store, partial(release_lock, recovery_id=recovery_id))
+        except STORE_FAILURES as error:
+            failures.append((store, error))
+    return failures
 
 
 def release_lock(archive: Archive, recovery_id: str) -> bool:
@@ -70,7 +209,8 @@ def release_lock(archive: Archive, recovery_id: str) -> bool:
     The lock record is normally deleted. If S3 Object Lock or a missing permission prevents the deletion, the record is
     marked as released instead. Raises StoreError on other store failures.
     """
-    current = read_lock(archive)
+    archive.require_single_store()
+    current = _read_store_lock(archive)
     key = lock_key(archive.layout)
     if current is None or current.recovery_id != recovery_id:
         return False
@@ -89,13 +229,13 @@ def _create_lock(archive: Archive, requested: RecoveryLock) -> None:
     try:
         store.put(key, body, if_absent=True)
     except ObjectExists as error:
-        current = read_lock(archive)
+        current = _read_store_lock(archive)
         if current == requested:
             return  # An earlier attempt succeeded, but its response was lost.
         if current is not None:
             raise _locked_error(archive, current, requested) from error
         store.put(key, body, if_absent=False)
-    current = read_lock(archive)
+    current = _read_store_lock(archive)
     if current != requested:
         if current is None:
             raise RecoveryLocked(
@@ -106,12 +246,20 @@ def _create_lock(archive: Archive, requested: RecoveryLock) -> None:
         raise _locked_error(archive, current, requested)
 
 
-def _locked_error(archive: Archive, current: RecoveryLock, requested: RecoveryLock) -> RecoveryLocked:
+def _locked_error(
+    archive: Archive, current: RecoveryLock, requested: RecoveryLock, *, holds_other_store: bool = False
+) -> RecoveryLocked:
     since = current.since.strftime("%Y-%m-%d %H:%M:%S UTC")
     if current.recovery_id == requested.recovery_id:
         next_step = hint(
             f"If you are sure that {current.by} is no longer running the recovery, take it over:",
             ShellCommand(f"etcd-dr recover resume {current.recovery_id} --take-over"),
+        )
+    elif holds_other_store:
+        next_step = hint(
+            f"Recovery {requested.recovery_id} holds the lock in another store. Check the progress of both recoveries:",
+            ShellCommand("etcd-dr recover status"),
+            f"Agree with {current.by} on which recovery to abort, then add --take-over to the abort command.",
         )
     else:
         next_step = hint(

@@ -279,6 +279,10 @@ class StoreJournal:
             raise UsageError("invalid report name", subject=name[:80])
         self._store.put(f"{self._folder(recovery_id)}{name}", body, if_absent=False)
 
+    def is_trusted(self, recovery_id: str) -> bool:
+        """Return whether every record of the recovery that has been read so far had an acceptable signature."""
+        return all(untrusted_id != recovery_id for untrusted_id, _ in self._untrusted)
+
     def require_trusted(self, recovery_id: str, numbers: Sequence[int]) -> None:
         """Raise RecoveryNotVouched if any of the given entries had no trusted signature when it was read.
 

@@ -11,6 +11,7 @@ import json
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -55,7 +56,7 @@ from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
 from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys, NeededKey
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count
-from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotDamaged, StoreError
+from etcd_dr.errors import DecryptionFailed, EtcdDrError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
@@ -63,7 +64,9 @@ from etcd_dr.ports.files import FileSink, atomic_file, check_new_directory
 from etcd_dr.ports.programs import MemberHost, PackedProgram, Restorer, StartedProgram, StartProgram
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log, read_segment
+from etcd_dr.workflows.fallback import call_store
 from etcd_dr.workflows.journal.lock import read_lock
+from etcd_dr.workflows.readiness.store_checks import check_each_store, find_write_problem
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _MAX_FILE_BYTES = 1 << 20
@@ -129,6 +132,19 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
 
     If the `decoder` factory fails, its error is also returned instead of raised.
     """
+    problems = []
+    for store in sorted(archive.per_store, key=lambda store: not store.availability.holds(str(snapshot.id))):
+        decode = partial(_decode_first_bytes, snapshot, decoder)
+        try:
+            return call_store(store, decode) if archive.copies else decode(store)
+        except EtcdDrError as error:
+            if not isinstance(error, StoreError | SnapshotDamaged | DecryptionFailed):
+                return error
+            problems.append(error)  # A damaged age header is indistinguishable from a wrong key.
+    return min(problems, key=lambda error: isinstance(error, StoreError))
+
+
+def _decode_first_bytes(snapshot: Snapshot, decoder: Callable[[], Decoder], archive: Archive) -> None:
     store = archive.store
     key = archive.layout.data(snapshot.id)
 
@@ -146,10 +162,8 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
                 limit_bytes=snapshot.summary.database_bytes,
             )
     except _StopDecoding:
-        return None
-    except EtcdDrError as error:
-        return error
-    return SnapshotDamaged(
+        return
+    raise SnapshotDamaged(
         "the snapshot is empty",
         subject=str(snapshot.id),
         next_step=hint("Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
@@ -242,6 +256,7 @@ def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
         yield _check_from_error("store", error)
     else:
         newest = catalog.newest_verified
+        yield from check_each_store(ports.archive, catalog, newest)
         yield from _check_snapshots(directory, catalog, newest, ports=ports)
         yield from _check_recovery_lock(ports.archive)
     ports.context.raise_if_cancelled()
@@ -263,9 +278,9 @@ def _check_snapshots(
     now = ports.context.clock.now()
     verified_count = sum(snapshot.is_verified for snapshot in catalog.all_snapshots)
     snapshot_count = format_count(len(catalog.all_snapshots), "snapshot")
-    store_summary = (
-        f"{ports.archive.store.url(ports.archive.layout.root)} has {snapshot_count} ({verified_count} verified)"
-    )
+    archive = ports.archive
+    location = f"cluster {archive.cluster}" if archive.copies else archive.store.url(archive.layout.root)
+    store_summary = f"{location} has {snapshot_count} ({verified_count} verified)"
     if catalog.has_unchecked_signatures or (ports.archive.store.signatures.are_required and catalog.all_snapshots):
         yield check_signers(catalog)
     if newest is None and catalog.unsigned:
@@ -376,11 +391,7 @@ def _check_recovery_lock(archive: Archive) -> Iterator[KitCheck]:
                     ShellCommand(f"etcd-dr recover abort {name}"),
                 ),
             )
-    try:
-        guarantees = archive.store.guarantees()
-        problem = "" if guarantees.can_write else guarantees.detail
-    except StoreError as error:
-        problem = str(error)
+    problem = find_write_problem(archive)
     if not problem:
         yield passed_check("lock", "a recovery can write its lock and its journal to the store")
         return

@@ -19,13 +19,14 @@ from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
 
+from etcd_dr.domain.copies.catalog import combine_catalogs
 from etcd_dr.domain.layout import format_compact_time
 from etcd_dr.domain.readiness.report import REPORT_SIGNATURE_NAMESPACE, Month, MonthFacts
 from etcd_dr.domain.readiness.report_rules import was_verified
-from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval, UnreadableEntry
+from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval, StoreCatalog, UnreadableEntry
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel, VerificationName
-from etcd_dr.errors import FileExists, ManifestInvalid, ObjectMissing
+from etcd_dr.errors import Failure, FileExists, ManifestInvalid, ObjectMissing
 from etcd_dr.ports.files import FileSink, atomic_file
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.ports.signatures import Signatures
@@ -33,6 +34,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import try_read_marker
 from etcd_dr.workflows.external_backups.store import read_ledger
+from etcd_dr.workflows.fallback import read_all_stores
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.folders import SnapshotFolder
 from etcd_dr.workflows.snapshots.removal import ListedRemoval, list_removal_records, read_removal_records
@@ -45,6 +47,8 @@ EntryT = TypeVar("EntryT")
 
 
 def read_month(archive: Archive, month: Month) -> MonthFacts:
+    if archive.copies:
+        return _read_month_from_all_stores(archive, month)
     now = archive.context.clock.now()
     marker, _ = try_read_marker(archive)
     ledger = read_ledger(archive)
@@ -78,6 +82,37 @@ def read_month(archive: Archive, month: Month) -> MonthFacts:
         monitored_since=marker.created_at if marker is not None else None,
         external_backups=ledger,
         changes=read_change_log(archive) if ledger is None else None,
+    )
+
+
+def _read_month_from_all_stores(archive: Archive, month: Month) -> MonthFacts:
+    now = archive.context.clock.now()
+    stores = []
+    readable = []
+    for result in read_all_stores(archive, lambda store: read_month(store, month), description="the month's records"):
+        store = result.archive
+        url = store.store.url(store.layout.root)
+        if result.error is not None:
+            stores.append(StoreCatalog(store.name, url, failure=Failure.of(result.error)))
+        elif result.value is not None:
+            stores.append(StoreCatalog(store.name, url, result.value.catalog))
+            readable.append(result.value)
+
+    # If several stores deleted a snapshot, use the record that shows it as verified.
+    removals = sorted((removal for facts in readable for removal in facts.removed), key=was_verified)
+    drills = {(snapshot_id, drill.at): drill for facts in readable for snapshot_id, drill in facts.drills}
+    return MonthFacts(
+        month=month,
+        now=now,
+        catalog=combine_catalogs(stores, now=now),
+        removed=tuple({removal.removed.id: removal for removal in removals}.values()),
+        drills=tuple((snapshot_id, drill) for (snapshot_id, _), drill in drills.items()),
+        retained_times=tuple(sorted({at for facts in readable for at in facts.retained_times})),
+        deletions_recorded_since=min(
+            filter(None, (facts.deletions_recorded_since for facts in readable)), default=None
+        ),
+        monitored_since=min(filter(None, (facts.monitored_since for facts in readable)), default=None),
+        changes=read_change_log(archive),
     )
 
 

@@ -24,6 +24,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import try_read_marker
 from etcd_dr.workflows.external_backups.store import read_ledger
+from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
 
@@ -101,9 +102,15 @@ class ClusterStoreState:
         )
 
 
+def is_main_store_readable(catalog: Catalog) -> bool:
+    return not catalog.stores or catalog.stores[0].failure is None
+
+
 def read_store(target: Target, archive: Archive, *, with_recoveries: bool = False) -> ClusterStoreState:
     catalog = read_catalog(archive, with_recoveries=with_recoveries)
-    marker, failure = try_read_marker(archive)
+    marker, failure = try_read_marker(archive) if is_main_store_readable(catalog) else (None, None)
+    if archive.copies:
+        marker = read_combined_marker(archive)
     ledger = read_ledger(archive) if target.watch is not None else None
     now = archive.context.clock.now()
     changes = read_change_log_status(target, catalog, archive, now=now)

@@ -37,14 +37,16 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, ResultT
 from etcd_dr.workflows.recovery.member_steps import RETRYABLE_MEMBERSHIP_REASONS, open_member
 from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited
+from etcd_dr.workflows.recovery.registration import register_cluster_id
 from etcd_dr.workflows.recovery.source_data import reverted_password_hint, save_snapshot
 from etcd_dr.workflows.recovery.talos_steps import inspect_talos_node
-from etcd_dr.workflows.snapshots.claim import claim_prefix
-from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
+from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
+from etcd_dr.workflows.store_writes import write_to_each_store
 
 _PROCESS_CHECK_INTERVAL_SECONDS = 5.0
 _PROMOTION_TIMEOUT_SECONDS = 660.0
@@ -681,12 +683,7 @@ def accept_cluster_id(step: steps.AcceptClusterId, execution: RecoveryExecution)
         raise RecoveryError(f"{step.cluster_id!r} is not a valid cluster ID", subject=execution.recovery_id)
     if archive is None:
         return dict(_SKIPPED_WITHOUT_STORE)
-    marker, change = claim_prefix(
-        archive,
-        etcd_cluster_id=cluster_id,
-        claimed_by=execution.recorder.by,
-        accept_new_cluster_id=True,
-    )
+    marker, change = register_cluster_id(archive, cluster_id, by=execution.recorder.by)
     return {"cluster_ids": ", ".join(marker.etcd_cluster_ids), "change": change}
 
 
@@ -696,7 +693,8 @@ def keep_both_ids(_: steps.AcceptClusterId, __: RecoveryExecution) -> StepFacts:
 
 
 def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) -> StepFacts:
-    if execution.ports.shared_archive is None:
+    archive = execution.ports.shared_archive
+    if archive is None:
         return dict(_SKIPPED_WITHOUT_STORE)
     labels = {"recovery": execution.recovery_id}
     if step.cluster_id:  # The plan is about to replace this cluster.
@@ -709,7 +707,13 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) 
         accept_new_cluster_id=True,  # The user confirmed the plan, including any change of cluster ID.
         platform=execution.plan.platform,
     )
-    outcome = take_snapshot(request, dependencies=execution.ports.tools)
+    if archive.copies and request.cluster_id is not None:
+        register_cluster_id(archive, request.cluster_id, by=execution.recorder.by)
+
+    def save(store: Archive) -> tuple[Archive, SnapshotOutcome]:
+        return store, take_snapshot(request, dependencies=execution.ports.tools.with_archive(store))
+
+    store, outcome = next(write_to_each_store(archive, save, description="the snapshot"))
     level = outcome.snapshot.level
     facts: StepFacts = {
         "snapshot_id": str(outcome.snapshot.id),
@@ -717,6 +721,8 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) 
         "revision": outcome.snapshot.summary.revision,
         "failed_proofs": len(outcome.failed_verifications),
     }
+    if archive.copies:
+        facts["store"] = store.name
     if not outcome.snapshot.signature.is_acceptable:
         facts["unsigned"] = True
     return facts

@@ -17,6 +17,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, PlaceData, Preflight, TalosPreflight
+from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
 from etcd_dr.errors import (
     Cancelled,
@@ -28,6 +29,8 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode
 from etcd_dr.ports.object_store import Download
 from etcd_dr.ports.programs import MemberRestoreRequest
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.fallback import try_each_store
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.source_data import early_copy_paths, planned_bump, read_source_manifest, source_file
 
@@ -229,11 +232,18 @@ def install_from_store(
 
 
 def _presign_download(step: FetchSnapshot, execution: RecoveryExecution, *, seconds: int) -> Download:
-    archive = execution.archive()
-    manifest = read_source_manifest(step, execution)
+    presign = partial(_presign_in_store, read_source_manifest(step, execution), execution, seconds=seconds)
+    return try_each_store(
+        execution.archive(), presign, description=f"snapshot {step.snapshot_id} with a Job", item=step.snapshot_id
+    )
+
+
+def _presign_in_store(manifest: Manifest, execution: RecoveryExecution, archive: Archive, *, seconds: int) -> Download:
     store = archive.store
     key = archive.layout.data(manifest.snapshot_id)
     presigned = store.presign(key, seconds=seconds)
+    if execution.archive().copies:
+        store.head(key)  # Presigning succeeds even if the store is down or does not have the object.
     file_key = b""
     stages = tuple(stage for stage in manifest.stages if stage.name != "age")
     if stages != manifest.stages:

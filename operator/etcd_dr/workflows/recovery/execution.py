@@ -47,6 +47,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.snapshots.commit import StoreCheckDependencies
 from etcd_dr.workflows.snapshots.take import TakeSnapshotDependencies
+from etcd_dr.workflows.store_writes import with_more_stores
 
 _GIB = 1 << 30
 _RETRY_SECONDS = 30.0
@@ -65,6 +66,9 @@ class RecoveryStepDependencies(TakeSnapshotDependencies, StoreCheckDependencies,
 
     @property
     def restorer(self) -> Restorer: ...
+
+    def with_archive(self, archive: Archive) -> RecoveryStepDependencies:
+        """Return the same dependencies for another store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +131,8 @@ class RecoveryPorts:
         has_store: Whether a store is configured for reading snapshots.
         without_store: Disables writes to the store. The recovery then cannot lock out other recoveries, and cannot be
             resumed from another machine.
+        unselected_stores: The cluster's other stores, if the user selected one. No data is restored from them.
+        note: Prints a line for the user.
     """
 
     tools: RecoveryStepDependencies
@@ -142,6 +148,8 @@ class RecoveryPorts:
     has_store: bool = True
     without_store: bool = False
     limits: RecoveryLimits = field(default_factory=RecoveryLimits)
+    unselected_stores: tuple[Archive, ...] = ()
+    note: Callable[[str], None] = lambda _: None
 
     @property
     def context(self) -> Context:
@@ -157,7 +165,9 @@ class RecoveryPorts:
 
         The value is None if the recovery does not write to a store.
         """
-        return self.tools.archive if self.has_store and not self.without_store else None
+        if not self.has_store or self.without_store:
+            return None
+        return with_more_stores(self.tools.archive, self.unselected_stores)
 
 
 class ConditionNotMet(Exception):

@@ -27,6 +27,7 @@ from etcd_dr.workflows.recovery.data_directories import built_directory, check_r
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import check_can_store
+from etcd_dr.workflows.store_writes import write_to_each_store
 
 MARGIN_BYTES = 64 << 20
 _MAX_COMPANION_SNAPSHOTS = 24
@@ -64,10 +65,16 @@ def check_local_machine(step: steps.Preflight | steps.TalosPreflight, execution:
 
 def _check_can_save(execution: RecoveryExecution) -> None:
     takes_snapshot = any(isinstance(step, steps.TakeSnapshot) for step in execution.plan.steps)
-    if not takes_snapshot or execution.ports.shared_archive is None:
+    archive = execution.ports.shared_archive
+    tools = execution.ports.tools
+    if not takes_snapshot or archive is None:
         return
     try:
-        check_can_store(execution.ports.tools)
+        next(
+            write_to_each_store(
+                archive, lambda store: check_can_store(tools.with_archive(store)), description="a snapshot"
+            )
+        )
     except EtcdDrError as error:
         error.next_step = hint(
             error.next_step,

@@ -62,10 +62,10 @@ from etcd_dr.ports.control_plane import InspectableControlPlane
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.lanes import Lanes
+from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -230,7 +230,7 @@ def _start_query(
 
 
 def _read_registered_cluster_ids(archive: Archive) -> tuple[int, ...]:
-    marker = read_marker(archive)
+    marker = read_combined_marker(archive)
     ids = [parse_etcd_id(text) for text in (marker.etcd_cluster_ids if marker else ())]
     return tuple(value for value in ids if value is not None)
 

@@ -23,12 +23,13 @@ from etcd_dr.domain.recovery.talos import choose_bootstrap_member, local_bytes_n
 from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_size
-from etcd_dr.errors import EtcdDrError, StoreError
+from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.programs import Restorer
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.kit import try_key
+from etcd_dr.workflows.readiness.store_checks import check_each_store, find_write_problem
 from etcd_dr.workflows.recovery.node_steps import MARGIN_BYTES
 from etcd_dr.workflows.recovery.plan import AssessmentResult
 
@@ -52,12 +53,14 @@ def check_prerequisites(
     ports: RestoreCheckPorts,
     node_error: EtcdDrError | None,
     must_bump: bool,
+    is_locked: bool = False,
 ) -> Iterator[KitCheck]:
     yield _check_snapshot(result, snapshot, candidates, ports.archive)
     if result.catalog.value is not None:
+        yield from check_each_store(ports.archive, result.catalog.value, snapshot)
         if (hidden := evaluate_hidden(result.catalog.value)) is not None:
             yield warning_check("hidden snapshots", hidden.summary, hidden.next_step)
-        yield _check_write_access(result, ports.archive)
+        yield _check_write_access(ports.archive, is_locked=is_locked or bool(result.gathered.in_progress))
     if snapshot is not None:
         yield _check_key(snapshot, ports)
     if node_error is not None:
@@ -132,7 +135,7 @@ def _restore_candidate(candidates: Sequence[Candidate]) -> Candidate:
 def _check_snapshot(
     result: AssessmentResult, snapshot: Snapshot | None, candidates: Sequence[Candidate], archive: Archive
 ) -> KitCheck:
-    location = archive.store.url(archive.layout.root)
+    location = f"cluster {archive.cluster}" if archive.copies else archive.store.url(archive.layout.root)
     catalog = result.catalog
     if catalog.failure is not None:
         return failed_check("store", str(catalog.failure), catalog.failure.next_step)
@@ -144,19 +147,14 @@ def _check_snapshot(
     return passed_check("store", f"{location} has snapshot {snapshot.id}, taken {age}")
 
 
-def _check_write_access(result: AssessmentResult, archive: Archive) -> KitCheck:
-    if result.gathered.in_progress:
+def _check_write_access(archive: Archive, *, is_locked: bool) -> KitCheck:
+    if is_locked:
         return failed_check(
             "journal",
             "another recovery has not finished",
             hint("Check its progress:", ShellCommand("etcd-dr recover status")),
         )
-    try:
-        guarantees = archive.store.guarantees()
-        problem = "" if guarantees.can_write else guarantees.detail
-    except StoreError as error:
-        problem = str(error)
-    if problem:
+    if problem := find_write_problem(archive):
         next_step = "Use credentials with write access, or run the restore with --without-store."
         return warning_check("journal", f"cannot write to the store: {problem}", next_step)
     return passed_check("journal", "the recovery lock and journal can be written to the store")

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from etcd_dr.domain.recovery.journal import EntryKind, JournalProgress, RecoveryLock, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.report import RecoveryReport, compose_report, report_markdown
-from etcd_dr.domain.text import format_count, format_timestamp
+from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
@@ -33,7 +33,12 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
-from etcd_dr.workflows.journal.lock import AcquiredRecoveryLock, acquire_lock, read_lock, release_lock
+from etcd_dr.workflows.journal.lock import (
+    AcquiredRecoveryLock,
+    acquire_lock,
+    read_lock,
+    release_all_locks,
+)
 from etcd_dr.workflows.journal.store import JournalRecorder, OnEntry, require_plan
 from etcd_dr.workflows.recovery import (
     source_data,
@@ -206,8 +211,11 @@ def unblock_scheduling(control_plane: ControlPlane | None) -> list[str]:
 
 
 def _release_store_lock(recovery_id: str, ports: RecoveryPorts) -> None:
-    if ports.shared_archive is not None:
-        release_lock(ports.shared_archive, recovery_id)
+    """Release the lock in every store. Raises the first error if that fails in all of them."""
+    if (archive := ports.shared_archive) is not None:
+        failures = release_all_locks(archive, recovery_id)
+        if len(failures) == len(archive.per_store):
+            raise failures[0][1]
 
 
 def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError:
@@ -246,9 +254,16 @@ def _open_run(
             )
             with _explain_store_errors():
                 lock = acquire_lock(ports.shared_archive, requested_lock, take_over=take_over)
+            for store, error in lock.skipped:
+                ports.note(
+                    f"warning: continuing without the recovery lock in store {store.name} "
+                    f"({escape_unprintable(error.message)}). Make sure that no one else is recovering this cluster."
+                )
         try:
-            if ports.shared_archive is not None:
-                await_defragmentation(ports.shared_archive, ports.pause)
+            if ports.shared_archive is not None and lock is not None:
+                for store in ports.shared_archive.per_store:
+                    if not lock.has_skipped(store):
+                        await_defragmentation(store, ports.pause)
             if is_new:
                 with _explain_store_errors():
                     ports.journal.create(plan)
@@ -421,6 +436,12 @@ class _RecoveryRun:
                     )
                 )
             return
+        for store, error in self.lock.skipped:
+            yield hint(
+                f"Store {store.name} could not be locked ({error.message}), and may have no record of this recovery. "
+                "When the store is available again, the operator updates it. To update it yourself, run:",
+                ShellCommand(f"etcd-dr snapshot copy --to {store.name}"),
+            )
         if not self.lock.is_atomic:
             yield (
                 "The recovery lock may not have been exclusive because the store does not support conditional "
@@ -430,17 +451,22 @@ class _RecoveryRun:
             yield f"The recovery lock was taken over from {self.lock.taken_from.by}."
 
     def release(self) -> list[str]:
-        try:
-            _release_store_lock(self.execution.recovery_id, self.execution.ports)
-        except StoreError as error:
-            resume_command = f"etcd-dr recover resume {self.execution.recovery_id}"
-            return [
+        """Release the recovery lock, and return a warning for each store that keeps it."""
+        archive = self.execution.ports.shared_archive
+        if archive is None or self.lock is None:
+            return []
+        warnings = []
+        for store, error in release_all_locks(archive, self.execution.recovery_id):
+            if self.lock.has_skipped(store):
+                continue
+            location = f"store {store.name}" if archive.copies else "the store"
+            warnings.append(
                 hint(
-                    f"Failed to release the recovery lock in the store ({error.message}). To release it, run:",
-                    ShellCommand(resume_command),
+                    f"Failed to release the recovery lock in {location} ({error.message}). To release it, run:",
+                    ShellCommand(f"etcd-dr recover resume {self.execution.recovery_id}"),
                 )
-            ]
-        return []
+            )
+        return warnings
 
     def _abort_warnings(self) -> Iterator[str]:
         progress = self.execution.recorder.progress

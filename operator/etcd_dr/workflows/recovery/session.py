@@ -73,6 +73,7 @@ from etcd_dr.workflows.recovery.plan import (
     snapshot_with_companions,
 )
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.store_writes import with_more_stores
 
 _FILE_SECONDS = 15.0
 _MAX_NEW_BACKUPS = 20
@@ -203,6 +204,7 @@ class RecoverySession:
         complete_commands: Adds options to the etcd-dr commands in a text, so that the user can paste them.
         note: Prints a line for the user.
         node_error: The error from node discovery, if it failed.
+        unselected_stores: The cluster's other stores, if the user selected one with `--store`.
     """
 
     target: Target
@@ -216,6 +218,7 @@ class RecoverySession:
     complete_commands: Callable[[str], str] = str
     note: Callable[[str], None] = lambda _: None
     node_error: EtcdDrError | None = None
+    unselected_stores: tuple[Archive, ...] = ()
     dependencies: SessionDependencies = field(kw_only=True)
 
     @property
@@ -223,6 +226,11 @@ class RecoverySession:
         if self.stores is None:
             raise AssertionError("cannot access snapshots because no store is configured")
         return self.stores
+
+    @property
+    def shared_archive(self) -> Archive | None:
+        """All stores that hold the recovery lock and the journal."""
+        return with_more_stores(self.stores, self.unselected_stores) if self.stores is not None else None
 
     def assess(self, choice: RecoveryChoice = NO_CHOICE) -> RecoveryOverview:
         """Assess the cluster and propose recovery methods.
@@ -299,12 +307,14 @@ class RecoverySession:
             return False  # the hold or the assessment that follows reports the error
 
     def resolve_recovery_id(self, id_prefix: str | None) -> str | None:
-        return select_recovery_id(self.journal(), id_prefix, lock=None if self.without_store else self.find_lock())
+        lock = None if self.without_store else self.find_lock(include_leftover=True)
+        return select_recovery_id(self.journal(), id_prefix, lock=lock)
 
-    def find_lock(self) -> RecoveryLock | None:
+    def find_lock(self, *, include_leftover: bool = False) -> RecoveryLock | None:
         """Return the lock of an unfinished recovery, or None if there is no lock or the store cannot be read."""
+        archive = self.shared_archive
         try:
-            return read_lock(self.archive) if self.stores is not None else None
+            return read_lock(archive, include_leftover=include_leftover) if archive is not None else None
         except EtcdDrError:
             return None  # a recovery reports the error when it tries to acquire the lock
 
@@ -457,7 +467,7 @@ class RecoverySession:
         `trust_unsigned` lists full recovery IDs. Records of these recoveries are accepted without a trusted signature.
         """
         dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
-        return replace(dependencies, confirm_manual_step=confirm_manual_step)
+        return replace(dependencies, confirm_manual_step=confirm_manual_step, note=self.note)
 
     def journal(self) -> JournalStore:
         return self.dependencies.journal(self)

@@ -15,6 +15,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from etcd_dr import boltdb
@@ -47,8 +48,10 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import TalosAdmin, TalosNode
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.files import FileSink
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.build import fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.fallback import try_each_store
 from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -202,6 +205,15 @@ def _change_log_error(manifest: Manifest, message: str) -> SnapshotDamaged:
 
 def read_source_manifest(step: FetchSnapshot, execution: RecoveryExecution) -> Manifest:
     archive = execution.archive()
+    if archive.copies and not any(store.availability.holds(step.snapshot_id) for store in archive.per_store):
+        read_catalog(archive)  # Determines which stores have the snapshot undamaged.
+    read = partial(_read_planned_manifest, step, execution)
+    return try_each_store(
+        archive, read, description=f"the manifest of snapshot {step.snapshot_id}", item=step.snapshot_id
+    )
+
+
+def _read_planned_manifest(step: FetchSnapshot, execution: RecoveryExecution, archive: Archive) -> Manifest:
     store = archive.store
     key = archive.layout.manifest(SnapshotId.parse(step.snapshot_id))
     manifest = parse_record(Manifest, store.get(key, limit_bytes=MAX_MANIFEST_BYTES), subject=store.url(key))

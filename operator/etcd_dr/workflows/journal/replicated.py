@@ -1,0 +1,185 @@
+"""Keeps a recovery's journal in several stores.
+
+- A record counts as stored if at least one store has it.
+- A store that missed records receives them from the local journal, so each store has a journal without gaps.
+- A store that fails is skipped for a few minutes, unless all stores fail. It is also tried again when the report is
+  written. A store that could not be read when the journal was opened is not written to.
+- Readers use the journal that has progressed furthest.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeVar
+
+from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, common_prefix_length, journal_damaged_error
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.errors import Busy, EtcdDrError, JournalDamaged
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.files import JournalStore
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.fallback import read_all_stores
+from etcd_dr.workflows.journal.store import StoreJournal, require_plan
+from etcd_dr.workflows.store_writes import STORE_FAILURES, all_writes_failed_error, retry_store
+
+_RETRY_AFTER_SECONDS = 300.0
+_ValueT = TypeVar("_ValueT")
+
+
+@dataclass(slots=True)
+class _JournalReplica:
+    archive: Archive
+    journal: StoreJournal
+    lengths: dict[str, int] = field(default_factory=dict)
+    """The number of entries that the store is known to have, by recovery ID."""
+    failed_at: float | None = None
+
+
+class ReplicatedJournal:
+    """A JournalStore that spans all stores of an archive. Entries must be appended to `local` first."""
+
+    def __init__(self, archive: Archive, local: JournalStore, *, trust_unsigned: Collection[str] = ()) -> None:
+        self._archive = archive
+        self._local = local
+        self._mutex = threading.Lock()
+        self._replicas = {
+            store.name: _JournalReplica(store, StoreJournal(store, trust_unsigned=trust_unsigned))
+            for store in archive.per_store
+        }
+        self._usable: set[str] = set()
+        """The stores that have been read, and are therefore known to belong to this cluster."""
+        self._plan_sources: dict[str, StoreJournal] = {}
+        self._entry_sources: dict[str, StoreJournal] = {}
+
+    @property
+    def location(self) -> str:
+        return " and ".join(replica.journal.location for replica in self._replicas.values())
+
+    @property
+    def lag(self) -> int:
+        return 0
+
+    def create(self, plan: Plan) -> None:
+        self._write(lambda replica: replica.journal.create(plan))
+
+    def append(self, entry: JournalEntry) -> None:
+        self._write(partial(self._append, entry))
+
+    def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
+        def put(replica: _JournalReplica) -> None:
+            self._catch_up(replica, recovery_id)
+            replica.journal.put_report(recovery_id, name, body)
+
+        self._write(put, is_last_attempt=True)
+
+    def plan(self, recovery_id: str) -> Plan | None:
+        plans = self._read(lambda journal: journal.plan(recovery_id))
+        if not plans:
+            return None
+        source = max(plans, key=lambda journal: journal.is_trusted(recovery_id))
+        self._plan_sources[recovery_id] = source
+        return plans[source]
+
+    def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
+        journals = self._read(lambda journal: journal.entries(recovery_id))
+        if not journals:
+            return ()
+        source = max(journals, key=lambda journal: (_progress_rank(journals[journal]), journal.is_trusted(recovery_id)))
+        self._entry_sources[recovery_id] = source
+        return journals[source]
+
+    def recovery_ids(self) -> Sequence[str]:
+        return sorted(set[str]().union(*self._read(StoreJournal.recovery_ids).values()))
+
+    def require_trusted(self, recovery_id: str, numbers: Sequence[int]) -> None:
+        """Check each record in the store that it was read from. See `StoreJournal.require_trusted`."""
+        for number in numbers:
+            sources = self._entry_sources if number else self._plan_sources
+            sources[recovery_id].require_trusted(recovery_id, [number])
+
+    def _read(self, read: Callable[[StoreJournal], _ValueT]) -> dict[StoreJournal, _ValueT]:
+        """Return the non-empty results. Raises JournalDamaged if the records exist only in a damaged form."""
+
+        def read_store(store: Archive) -> _ValueT | JournalDamaged:
+            try:
+                return read(self._replicas[store.name].journal)
+            except JournalDamaged as error:
+                return error
+
+        values = {}
+        damage = None
+        for result in read_all_stores(self._archive, read_store, description="the recovery journal"):
+            if result.error is None:
+                self._usable.add(result.archive.name)
+            if isinstance(result.value, JournalDamaged):
+                damage = result.value
+            elif result.value:
+                values[self._replicas[result.archive.name].journal] = result.value
+        if damage is not None and not values:
+            raise damage
+        return values
+
+    def _write(self, write: Callable[[_JournalReplica], None], *, is_last_attempt: bool = False) -> None:
+        """Write to each working store. Raises StoreError if all of them fail, and Busy if any has a conflict."""
+        clock = self._archive.context.clock
+        with self._mutex:
+            if not self._usable:
+                self.recovery_ids()
+            replicas = [replica for name, replica in self._replicas.items() if name in self._usable]
+            failures: list[tuple[Archive, EtcdDrError]] = []
+            is_stored = False
+            for replica in sorted(replicas, key=lambda replica: replica.failed_at is not None):
+                is_due = replica.failed_at is None or clock.monotonic() - replica.failed_at >= _RETRY_AFTER_SECONDS
+                if is_stored and not is_due and not is_last_attempt:
+                    continue
+                try:
+                    retry_store(replica.archive, lambda store: write(self._replicas[store.name]))
+                except STORE_FAILURES as error:
+                    failures.append((replica.archive, error))
+                    replica.failed_at = clock.monotonic()
+                    if is_last_attempt:
+                        self._usable.discard(replica.archive.name)
+                    replica.archive.emit(
+                        "journal.mirror_lags", level="warning", error_code=error.code, reason=error.message
+                    )
+                else:
+                    replica.failed_at = None
+                    is_stored = True
+            if not is_stored:
+                raise all_writes_failed_error(failures, "the recovery journal")
+
+    def _append(self, entry: JournalEntry, replica: _JournalReplica) -> None:
+        if replica.lengths.get(entry.recovery_id) == entry.number - 1:
+            replica.journal.append(entry)
+            replica.lengths[entry.recovery_id] = entry.number
+        else:
+            self._catch_up(replica, entry.recovery_id)
+
+    def _catch_up(self, replica: _JournalReplica, recovery_id: str) -> None:
+        local = self._local.entries(recovery_id)
+        if replica.lengths.get(recovery_id) == len(local):
+            return
+        journal = replica.journal
+        if journal.plan(recovery_id) is None:
+            journal.create(require_plan(recovery_id, self._local))
+        stored = journal.entries(recovery_id)
+        if common_prefix_length(local, stored) < len(stored):
+            if _progress_rank(stored) < _progress_rank(local):
+                # The recovery was taken over while this store was down. Its last entries are obsolete.
+                raise journal_damaged_error("the journal ends with entries of an earlier run", subject=journal.location)
+            raise Busy(
+                f"this recovery was also run by {stored[-1].by or 'another user'}, and store {replica.archive.name} "
+                "already contains different journal entries",
+                subject=journal.location,
+                next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
+            )
+        for entry in local[len(stored) :]:
+            journal.append(entry)
+        replica.lengths[recovery_id] = len(local)
+
+
+def _progress_rank(entries: Sequence[JournalEntry]) -> tuple[bool, int]:
+    return JournalProgress.of(entries).state.is_terminal, len(entries)
