@@ -290,3 +290,20 @@ def test_resuming_a_finished_recovery_cleans_up_the_store_that_was_down(recovere
 
     assert read_lock(recovered.main) is None
     assert recovered.journal_length(recovered.main) == entry_count(recovered.plan)
+
+
+@pytest.mark.parametrize("fail", [disconnect, empty])
+def test_fetch_jobs_use_the_copy_if_the_main_store_fails_after_the_download(cluster, fail):
+    urls = []
+
+    def place_fetched(_directory, download, **_options):
+        urls.append(download.presigned.url)
+        return 1
+
+    for node in cluster.plane.nodes:
+        node.min_fetch_bytes = 0
+        node.place_fetched = place_fetched
+
+    cluster.run(on_entry=when_done("fetch-snapshot", lambda: fail(cluster.store)))
+
+    assert [cluster.offsite.layout.data(cluster.snapshot.id) in url for url in urls] == [True] * 3

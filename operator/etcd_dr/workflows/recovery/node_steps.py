@@ -22,6 +22,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode, Node
+from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.companions import read_companions
 from etcd_dr.workflows.recovery.data_directories import built_directory, check_restore_tool, install_from_store
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
@@ -70,6 +71,7 @@ def _check_can_save(execution: RecoveryExecution) -> None:
     if not takes_snapshot or archive is None:
         return
     try:
+        ensure_configured(tools.encoder)  # Load the keys once for all stores.
         next(
             write_to_each_store(
                 archive, lambda store: check_can_store(tools.with_archive(store)), description="a snapshot"
