@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 
 from etcd_dr.adapters.stores.deferred import DeferredObjectStore
+from etcd_dr.adapters.stores.time_limited import TimeLimitedObjectStore
 from etcd_dr.config.model import TrustSection
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.target import ClusterStore, Target
@@ -23,7 +24,8 @@ def open_or_defer(store: ClusterStore, context: Context, trust: TrustSection | N
     def open_now() -> ObjectStore:
         if store.error is not None:
             raise store.error
-        return open_store(store.section, context, trust)
+        opened = open_store(store.section, context, trust)
+        return opened if store.section.directory is None else TimeLimitedObjectStore(opened)
 
     try:
         return open_now()

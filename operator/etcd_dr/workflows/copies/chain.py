@@ -13,7 +13,7 @@ from contextlib import suppress
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import NewestSnapshots, RemovedSnapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import ManifestInvalid, ObjectExists, ObjectMissing
+from etcd_dr.errors import ManifestInvalid, ObjectExists, ObjectLocked, ObjectMissing
 from etcd_dr.workflows.archive import Archive, ParallelReader
 from etcd_dr.workflows.copies.folder import read_source_record
 from etcd_dr.workflows.copies.inventory import StoreInventory
@@ -76,7 +76,8 @@ class ChainKeeper:
             superseded = _predecessor_ids(source.snapshots[name].snapshot for name in ids & source.snapshots.keys())
             is_newer = _latest_time(ids) > _latest_time(self._newest_ids) or bool(superseded & self._newest_ids)
             if is_newer and loaded.signature.is_acceptable and ids.issubset(held_ids):
-                replace_verified(self._archive, path, body)
+                with suppress(ObjectLocked):  # A write-once store cannot update the record, and does not need it.
+                    replace_verified(self._archive, path, body)
                 self._newest_ids = ids
 
 

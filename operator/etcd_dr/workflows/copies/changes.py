@@ -17,10 +17,8 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.prune import prune_changes, uncertain_snapshot_names
 from etcd_dr.workflows.changes.read import (
     UNUSABLE_SEGMENT_ERRORS,
-    _damaged_segment_error,
-    _digest,
-    _verify_header,
     list_changes,
+    verify_stored_segment,
 )
 from etcd_dr.workflows.copies.objects import (
     SourceFailed,
@@ -164,9 +162,7 @@ def _download_from(sources: Sequence[Archive], segment: Segment, outcome: CopyOu
 def _download(archive: Archive, segment: Segment) -> bytes:
     """Return a segment's stored bytes, after verifying its header, signature and checksum."""
     body = archive.store.get(segment.key(archive.layout), limit_bytes=MAX_HEADER_BYTES + MAX_PAYLOAD_BYTES)
-    line, newline, stored = body.partition(b"\n")
-    if _digest(stored) != _verify_header(archive, segment, line + newline).stored_digest:
-        raise _damaged_segment_error(archive.store.url(segment.key(archive.layout)), "the segment has a wrong checksum")
+    verify_stored_segment(archive, segment, body)
     return body
 
 

@@ -254,11 +254,11 @@ def _raise_if_locked(archive: Archive, key: str) -> None:
 
 @contextmanager
 def _explaining_denial() -> Iterator[None]:
-    """Treat a denied replacement as a problem of one object, because append-only credentials can still add others."""
+    """Treat a denied replacement as a locked object, because append-only credentials can still add other objects."""
     try:
         yield
     except StoreDenied as error:
-        raise StoreError(
+        raise ObjectLocked(
             f"cannot replace the object: {error.message}", subject=error.subject, next_step=error.next_step
         ) from error
 

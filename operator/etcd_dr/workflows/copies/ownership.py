@@ -7,13 +7,14 @@ other cluster's snapshots, and a recovery could restore the wrong data.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
-from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint, ClusterMatch
+from etcd_dr.domain.copies.foreign import hold_different_clusters
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
-from etcd_dr.errors import ForeignCluster, ManifestInvalid, StoreError
+from etcd_dr.errors import ForeignCluster, ManifestInvalid, ObjectLocked, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import load_marker_record
@@ -78,38 +79,24 @@ def usable_sources(sources: Sequence[Archive], destination: CopyDestination, out
 
 
 def check_same_data(source: Archive, source_catalog: Catalog, destination: Archive, catalog: Catalog) -> None:
-    """Raise ForeignCluster if two stores contain only snapshots of different Kubernetes clusters.
-
-    The markers cannot detect this case, because clusters with the same member URLs have the same etcd cluster ID.
-    """
-    ids = {snapshot.summary.id for snapshot in catalog.snapshots}
-    if any(snapshot.summary.id in ids for snapshot in source_catalog.snapshots):
-        return
-    expected = _fingerprint(catalog)
-    actual = _fingerprint(source_catalog)
-    if expected is None or actual is None:
-        return
-    if expected.compare(actual, cluster=catalog.cluster, records_at=lambda _: {}) is ClusterMatch.DIFFERENT:
+    """Raise ForeignCluster if two stores contain snapshots of different Kubernetes clusters."""
+    if hold_different_clusters(catalog, source_catalog):
         raise _foreign_store_error(source, destination, "Kubernetes clusters")
 
 
-def _fingerprint(catalog: Catalog) -> ClusterFingerprint | None:
-    return catalog.newest.content if catalog.newest is not None else None
-
-
-def copy_marker(source: Archive, destination: Archive) -> bool:
-    """Copy the cluster marker if the destination has none, or if the source's marker extends it. Return True if so."""
+def copy_marker(source: Archive, destination: Archive) -> None:
+    """Copy the cluster marker if the destination has none, or if the source's marker extends it."""
     current = _Ownership.read(destination)
     with reading_source():
         offered = _Ownership.read(source)
         adds_ids = offered.cluster_ids > current.cluster_ids and (offered.is_trusted or not current.is_trusted)
         adds_trust = offered.cluster_ids == current.cluster_ids and offered.is_trusted and not current.is_trusted
         if not (adds_ids or adds_trust):
-            return False
+            return
         body = source.store.get(source.layout.marker, limit_bytes=MAX_MANIFEST_BYTES)
     write = replace_verified if current.cluster_ids else put_verified
-    write(destination, path_of(source, source.layout.marker), body)
-    return True
+    with suppress(ObjectLocked):  # A write-once store keeps its first marker, which still shares an ID with the source.
+        write(destination, path_of(source, source.layout.marker), body)
 
 
 def _foreign_store_error(source: Archive, other: Archive, kind: str) -> ForeignCluster:
