@@ -27,7 +27,7 @@ from requests import Session
 
 from etcd_dr.adapters.stores.gcs.credentials import EMULATOR_VARIABLE, select_credentials
 from etcd_dr.adapters.stores.gcs.failures import LIBRARY_ERRORS, is_connect_error, missing_bucket_error, translate_error
-from etcd_dr.adapters.stores.gcs.transport import GcsTransport
+from etcd_dr.adapters.stores.http_transport import StoreHttpAdapter
 from etcd_dr.config.stores import GcsSection
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.ports.context import Context
@@ -92,7 +92,7 @@ class GcsClient:
         self._context = context
         endpoint = section.endpoint or os.environ.get(EMULATOR_VARIABLE) or "https://storage.googleapis.com"
         self.endpoint = (endpoint if "://" in endpoint else f"http://{endpoint}").rstrip("/")
-        self.transport = GcsTransport(section.ca_file)
+        self.transport = StoreHttpAdapter(section.ca_file)
         self.token_request = Request(self.transport.attach(Session()))
         self.current_credentials = select_credentials(section, self.token_request, context.events)
         self.session = _GcsSession(self.current_credentials, self.token_request)
