@@ -64,12 +64,12 @@ class _GcsSession(AuthorizedSession):
     is_in_outage = False
 
     def __init__(self, current_credentials: Callable[[], Any], token_request: Request) -> None:
-        super().__init__(AnonymousCredentials(), auth_request=token_request, max_refresh_attempts=1)
+        super().__init__(AnonymousCredentials(), auth_request=token_request, max_refresh_attempts=1)  # type: ignore[no-untyped-call]
         self._current_credentials = current_credentials
 
     def request(self, *args: Any, **options: Any) -> Any:
         self.credentials = self._current_credentials()
-        response = super().request(*args, **options)
+        response = super().request(*args, **options)  # type: ignore[no-untyped-call]
         self.has_responded = True
         if response.status_code < 500:
             self.is_in_outage = False

@@ -159,7 +159,7 @@ class GcsObjectStore:
         """Do nothing, because this store never reports unfinished uploads."""
 
     def close(self) -> None:
-        self._client.session.close()
+        self._client.transport.close()
 
     def _validate_key(self, key: str) -> str:
         return validate_key(key, store=self.url(), allow_empty_segments=self._allow_empty_segments)
