@@ -64,6 +64,7 @@ _SAVE = hint(
     "To take snapshots on a schedule, see `etcd-dr docs schedule-backups`.",
 )
 _FETCH = _command_hint("To download a snapshot to a file, run:", "snapshot fetch --to FILE")
+_COPY = _command_hint("To copy the backups to another store, run:", "snapshot copy --to STORE")
 _PRUNE = _command_hint("To list the snapshots that the retention policy would delete, run:", "snapshot prune --dry-run")
 _DELETE = hint(_command_hint("To delete one snapshot, run:", "snapshot delete ID"), _PRUNE)
 _VERIFY = _command_hint("To verify the latest snapshot, run:", "snapshot verify")
@@ -86,6 +87,7 @@ COMMAND_HINTS: Mapping[str, str] = {
     **dict.fromkeys(("backup", "create", "snapshot create", "snapshot take"), _SAVE),
     **dict.fromkeys(("backup download", "dump", "snapshot download", "snapshot export"), _FETCH),
     **dict.fromkeys(("backup delete", "delete", "snapshot remove", "snapshot rm"), _DELETE),
+    **dict.fromkeys(("copy", "snapshot cp", "snapshot sync"), _COPY),
     **dict.fromkeys(("forget", "prune"), _PRUNE),
     **dict.fromkeys(("endpoint hashkv", "hashkv", "snapshot hashkv"), _HASH),
     **dict.fromkeys(("objects undelete", "objects undo", "objects recover", "undelete", "undo"), _UNDELETE),
@@ -96,9 +98,6 @@ COMMAND_HINTS: Mapping[str, str] = {
         ShellCommand("etcdctl alarm disarm"),
     ),
     "check": hint(_VERIFY, _command_hint("To check the configuration, run:", "config check")),
-    "copy": hint(
-        _FETCH, _command_hint("Then import the file into the other store:", "snapshot import FILE --store URL")
-    ),
     "describe": hint(_SHOW, _MEMBERS),
     "endpoint": hint(_MEMBERS, _HEALTH),
     "etcd": hint(

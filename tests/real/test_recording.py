@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
 import ssl
-import subprocess
 import sys
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -19,11 +19,11 @@ from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import LocalCluster, encoded
-from real.peers.s3_server import ADMIN, program_beside_python
 from real.peers.weed import WeedS3
 from real.recording_rig import RecordingRig, restart_on
 from real.snapshot_rig import compact_through
 from real.store_settings import s3_section
+from scenarios.command_line import CommandLine
 
 FreshCluster = Callable[..., LocalCluster]
 MOVING = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "move-to-another-bucket.md"
@@ -56,18 +56,28 @@ def test_a_killed_operator_and_a_killed_member_lose_nothing(fresh_cluster: Fresh
 def test_the_log_goes_on_in_a_copied_bucket(
     fresh_cluster: FreshCluster, s3_server: WeedS3, s3_bucket: str, tmp_path: Path
 ) -> None:
-    """Run the manual's rclone commands as written, and check that the change log has no gap afterward."""
+    """Run the manual's copy commands as written, and check that the change log has no gap afterward."""
     cluster, new_bucket = fresh_cluster(size=1), s3_server.make_bucket(f"{s3_bucket}-2")
     rig = RecordingRig(cluster, tmp_path, bucket=s3_section(s3_server, s3_bucket, tmp_path / "keys"))
-    early, late, last = (block for block in code_blocks(MOVING) if block.startswith("rclone copy") and "old:" in block)
-    remote = {"TYPE": "s3", "PROVIDER": "SeaweedFS", "ENDPOINT": s3_server.endpoint}
-    remote |= {"ACCESS_KEY_ID": ADMIN.access_key, "SECRET_ACCESS_KEY": ADMIN.secret_key}
-    environ = {f"RCLONE_CONFIG_{name}_{key}": value for name in ("OLD", "NEW") for key, value in remote.items()}
+    early, late, last = (block for block in code_blocks(MOVING) if "snapshot copy --store old" in block)
+    fields = {"bucket", "endpoint", "access_key_file", "secret_key_file"}
+    stores = [
+        {"name": name, "s3": s3_section(s3_server, bucket, tmp_path / "keys").model_dump(mode="json", include=fields)}
+        for name, bucket in (("old", s3_bucket), ("new", new_bucket))
+    ]
+    cli = CommandLine(tmp_path)
 
-    def copy(command: str) -> None:
-        command = command.replace("company-backups-2/etcd", new_bucket).replace("company-backups/etcd", s3_bucket)
-        name, *words = command.split()
-        subprocess.run([program_beside_python(name), *words, "--config="], check=True, env=environ, capture_output=True)
+    def copy(command: str, *, main_store: str = "old") -> None:
+        prod = {
+            "name": "prod",
+            "store": main_store,
+            "changes": {"enabled": True},
+            "etcd": {"endpoints": cluster.endpoints},
+        }
+        config = {"stores": stores, "clusters": [prod], "encryption": {"recipients": [rig.snapshots.recipient]}}
+        (tmp_path / "etcd-dr.yaml").write_text(json.dumps(config))
+        result = cli(*command.split()[1:])
+        assert result.status == 0, result.err
 
     first = rig.operator()
     with LoadWriter(cluster, seed=3) as load:
@@ -80,7 +90,7 @@ def test_the_log_goes_on_in_a_copied_bucket(
         rig.move_to(s3_section(s3_server, new_bucket, tmp_path / "keys"))
         second = rig.operator()
         rig.keep_up(load)
-        copy(last)
+        copy(last, main_store="new")
 
     assert (second.stop(), [*rig.check().values()], second.of("recording.gap")) == (0, [True] * 3, [])
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from etcd_dr.documents.base import JsonDocument
+from etcd_dr.documents.copy_commands import StoreCopyDocument, only_with_copies
 from etcd_dr.documents.records import VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.documents.verification import SkippedVerificationDocument
@@ -38,3 +39,4 @@ class SnapshotSignDocument(JsonDocument):
     snapshots: tuple[SigningResultDocument, ...]
     signed_before: tuple[str, ...]
     removed: tuple[str, ...]
+    stores: tuple[StoreCopyDocument, ...] = only_with_copies()

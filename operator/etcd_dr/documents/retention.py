@@ -6,6 +6,8 @@ from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, Timestamp
 from etcd_dr.documents.changes import TimeRangeDocument
+from etcd_dr.documents.common import FailureDocument
+from etcd_dr.documents.copy_commands import StoreResultDocument, only_with_copies
 from etcd_dr.documents.records import PinDocument
 from etcd_dr.documents.snapshots import HiddenSnapshotDocument, SnapshotDocument
 from etcd_dr.domain.changes.retention import SegmentRemoval
@@ -16,12 +18,14 @@ class SnapshotPinDocument(JsonDocument):
     snapshot: SnapshotDocument
     pin: PinDocument
     dry_run: bool
+    stores: tuple[StoreResultDocument, ...] = only_with_copies()
 
 
 class SnapshotUnpinDocument(JsonDocument):
     snapshot: SnapshotDocument
     was_pinned: bool
     dry_run: bool
+    stores: tuple[StoreResultDocument, ...] = only_with_copies()
 
 
 class RetentionReasonDocument(JsonDocument):
@@ -75,6 +79,22 @@ class SegmentRemovalDocument(JsonDocument):
         )
 
 
+class RemainingCopiesDocument(JsonDocument):
+    id: str
+    stores: list[str]
+
+
+class StorePruneDocument(JsonDocument):
+    store: str
+    decisions: tuple[RetentionDecisionDocument, ...] = ()
+    uploads: tuple[InterruptedUploadDocument, ...] = ()
+    changes: tuple[SegmentRemovalDocument, ...] = ()
+    unreadable: tuple[str, ...] = ()
+    freed_bytes: int = 0
+    remaining_copies: tuple[RemainingCopiesDocument, ...] = ()
+    error: FailureDocument | None
+
+
 class SnapshotPruneDocument(JsonDocument):
     cluster: str
     dry_run: bool
@@ -83,6 +103,7 @@ class SnapshotPruneDocument(JsonDocument):
     changes: tuple[SegmentRemovalDocument, ...]
     unreadable: tuple[str, ...]
     freed_bytes: int
+    stores: tuple[StorePruneDocument, ...] = only_with_copies()
 
 
 class SnapshotDeleteDocument(JsonDocument):
@@ -90,6 +111,7 @@ class SnapshotDeleteDocument(JsonDocument):
     freed_bytes: int
     dry_run: bool
     moments_lost: tuple[TimeRangeDocument, ...]
+    other_stores: tuple[StoreResultDocument, ...] = only_with_copies()
 
 
 class MissingSnapshotDeleteDocument(JsonDocument):
@@ -97,6 +119,7 @@ class MissingSnapshotDeleteDocument(JsonDocument):
     was_vanished: bool
     freed_bytes: int
     dry_run: bool
+    other_stores: tuple[StoreResultDocument, ...] = only_with_copies()
 
 
 class BrokenSnapshotDeleteDocument(JsonDocument):
@@ -104,6 +127,7 @@ class BrokenSnapshotDeleteDocument(JsonDocument):
     fault: str
     freed_bytes: int
     dry_run: bool
+    other_stores: tuple[StoreResultDocument, ...] = only_with_copies()
 
 
 class SnapshotUndeleteDocument(JsonDocument):

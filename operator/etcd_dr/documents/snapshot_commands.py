@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, Seconds, Timestamp
+from etcd_dr.documents.copy_commands import StoreCopyDocument, only_with_copies
 from etcd_dr.documents.records import VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.database import DatabaseCopy
@@ -34,6 +35,7 @@ class SnapshotSaveDocument(JsonDocument):
     failed_attempts: tuple[FailedAttemptDocument, ...]
     phases: tuple[SavePhaseDocument, ...]
     duration_seconds: Seconds
+    stores: tuple[StoreCopyDocument, ...] = only_with_copies()
 
 
 class DatabaseCopyDocument(JsonDocument):
@@ -61,6 +63,7 @@ class DisasterCopyDocument(JsonDocument):
     proofs: tuple[VerificationDocument, ...]
     warnings: tuple[str, ...]
     copies: tuple[DatabaseCopyDocument, ...]
+    stores: tuple[StoreCopyDocument, ...] = only_with_copies()
 
 
 class FetchedRestorePointDocument(JsonDocument):
@@ -99,3 +102,4 @@ class SnapshotImportDocument(JsonDocument):
     cluster: str
     imported: tuple[ImportedFileDocument, ...]
     refused: tuple[RejectedImportDocument, ...]
+    stores: tuple[StoreCopyDocument, ...] = only_with_copies()

@@ -5,6 +5,11 @@ from __future__ import annotations
 from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, Seconds
+from etcd_dr.documents.common import FailureDocument
+from etcd_dr.documents.copy_commands import (
+    CopyProblemDocument,
+    only_with_copies,
+)
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument, UnreadableEntryDocument
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -36,10 +41,21 @@ class VerifiedSnapshotDocument(JsonDocument):
     changes: ChangeLogVerificationDocument | None
 
 
+class StoreVerifyDocument(JsonDocument):
+    store: str
+    verified: tuple[VerifiedSnapshotDocument, ...]
+    absent: list[str]
+    unreadable: tuple[UnreadableEntryDocument, ...]
+    problems: tuple[CopyProblemDocument, ...]
+    repaired: list[str]
+    error: FailureDocument | None
+
+
 class SnapshotVerifyDocument(JsonDocument):
     cluster: str
     verified: tuple[VerifiedSnapshotDocument, ...]
     unreadable: tuple[UnreadableEntryDocument, ...]
+    stores: tuple[StoreVerifyDocument, ...] = only_with_copies()
 
 
 class DrillCheckDocument(JsonDocument):

@@ -12,6 +12,12 @@ from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
 from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.snapshots.copying import (
+    copies_page,
+    copy_between_stores,
+    copy_document,
+    raise_if_copying_was_cancelled,
+)
 from etcd_dr.cli.snapshots.formatting import verification_cell
 from etcd_dr.cli.snapshots.save import parse_labels
 from etcd_dr.commands import SnapshotImportCommand
@@ -46,11 +52,14 @@ def import_(invocation: Invocation, options: SnapshotImportCommand) -> int:
     labels = parse_labels(options.label)
     with (
         cancel_on_signals() as cancellation,
-        open_cluster(invocation, invocation.context(cancellation, fail_fast=False)) as access,
+        open_cluster(invocation, invocation.context(cancellation, fail_fast=False), all_stores=True) as access,
     ):
         labels = {**access.target.labels, **labels}
         request = ImportRequest(whoami(), taken_at=taken_at, platform=options.platform, labels=labels)
-        outcomes, rejected = _import_all(access, request, options.files or (), options.stored_object or ())
+        main = replace(access, archive=access.archive.without_copies)
+        outcomes, rejected = _import_all(main, request, options.files or (), options.stored_object or ())
+        syncs = copy_between_stores(invocation, access) if outcomes and not options.no_copy else []
+        raise_if_copying_was_cancelled(syncs)
     if not outcomes and not rejected:
         invocation.warn(
             "nothing was imported, because there are no files to import under the specified prefix. "
@@ -62,6 +71,7 @@ def import_(invocation: Invocation, options: SnapshotImportCommand) -> int:
         refused=tuple(
             RejectedImportDocument(file=name, code=error.code, message=error.message) for name, error in rejected
         ),
+        stores=tuple(map(copy_document, syncs)),
     )
 
     def page() -> Page:
@@ -75,6 +85,7 @@ def import_(invocation: Invocation, options: SnapshotImportCommand) -> int:
             yield f"not imported: {name}: {error.message}"
             if isinstance(error, TimeUnknown):
                 yield hint_block(invocation.hints.complete(error.next_step), label="  next: ")
+        yield from copies_page(syncs)
 
     invocation.print_result(document, page)
     return rejected[0][1].exit_status if rejected else 0

@@ -4,6 +4,9 @@
 next to the file, so that a full disk is detected before an existing file is replaced. The file is written atomically,
 and the temporary store is always removed.
 
+If the cluster has copies, the snapshot is saved to the first usable store. It is copied to the other stores only after
+it is committed, so a copy cannot delay the snapshot or cause it to fail.
+
 `--disaster-copy` is intended for a Talos cluster in which etcd does not respond. It copies the database files directly
 from the nodes and saves the best copy.
 """
@@ -12,18 +15,26 @@ from __future__ import annotations
 
 import shlex
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
+from etcd_dr.cli.output import Cell, OutputFormat, Page, draw, hint_block, key_value_table
 from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.snapshots.copying import (
+    copies_page,
+    copy_between_stores,
+    copy_document,
+    raise_if_copying_was_cancelled,
+)
 from etcd_dr.cli.snapshots.fetch import fetch_file, reject_special_file
 from etcd_dr.cli.snapshots.formatting import format_snapshot_size, verification_cell, verification_table
+from etcd_dr.cli.snapshots.stores import warn_of_failure
 from etcd_dr.commands import SnapshotSaveCommand
 from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
@@ -40,13 +51,24 @@ from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.snapshots.manifest import SourceFacts
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_size
-from etcd_dr.errors import FileExists, FileUnreadable, ProofFailed, StoreFull, UsageError
+from etcd_dr.errors import (
+    EtcdDrError,
+    Failure,
+    FileExists,
+    FileUnreadable,
+    ManifestInvalid,
+    ProofFailed,
+    StoreError,
+    StoreFull,
+    UsageError,
+)
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_store
 from etcd_dr.wiring.members import with_machine_configs
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.copies.sync import StoreSync
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import check_can_store
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
@@ -82,31 +104,85 @@ class _SaveDestination:
         return path, path
 
 
+@dataclass(frozen=True, slots=True)
+class _SaveResult:
+    document: Callable[[], SnapshotSaveDocument | DisasterCopyDocument]
+    page: Page
+    exit_status: int = 0
+
+
 def save(invocation: Invocation, options: SnapshotSaveCommand) -> int:
     labels = parse_labels(options.label)
-    if options.disaster_copy:
-        _save_disaster_copy(invocation, options.file, node=options.endpoint, labels=labels, overwrite=options.overwrite)
-        return 0
+    save_to = partial(_save_disaster_copy if options.disaster_copy else _save_snapshot, invocation, options, labels)
+    suppressed_events = () if options.disaster_copy else _EVENTS_SHOWN_IN_RESULT
     with cancel_on_signals() as cancellation:
-        context = invocation.context(cancellation, suppressed_events=_EVENTS_SHOWN_IN_RESULT, fail_fast=False)
+        context = invocation.context(cancellation, suppressed_events=suppressed_events, fail_fast=False)
         with _open_destination(
-            invocation, context, options.file, overwrite=options.overwrite, by_members=True
+            invocation, context, options.file, overwrite=options.overwrite, by_members=not options.disaster_copy
         ) as destination:
-            access = destination.access
-            target = access.target
-            if target.talos is not None:
-                target = with_machine_configs(target, context)
-            request = TakeSnapshotRequest(
-                reason="on-demand",
-                taken_by=whoami(),
-                endpoint=options.endpoint or target.snapshot.endpoint,
-                labels={**target.labels, **labels},
-                accept_new_cluster_id=options.accept_new_cluster_id,
-                platform=target.platform,
-            )
-            ports = ConfiguredToolset(target, context, access.archive)
-            outcome = take_snapshot(request, dependencies=ports)
-            url, location = destination.finish(outcome.snapshot)
+            if destination.access.archive.copies:
+                return _save_and_copy(invocation, destination.access, save_to, no_copy=options.no_copy)
+            result = save_to(destination)
+    invocation.print_result(result.document, result.page)
+    return result.exit_status
+
+
+def _save_and_copy(
+    invocation: Invocation, access: ClusterAccess, save_to: Callable[[_SaveDestination], _SaveResult], *, no_copy: bool
+) -> int:
+    result, syncs = _save_to_first_usable_store(invocation, access, save_to)
+    if invocation.output is OutputFormat.TABLE:
+        draw(invocation.screen, result.page)
+    for sync in syncs:
+        catch_up = hint(
+            f"the snapshot is not in {sync.store}. After you fix that store, copy the snapshot there:",
+            ShellCommand(f"etcd-dr snapshot copy --to {sync.store}"),
+        )
+        invocation.warn(invocation.hints.complete(catch_up))
+    if not no_copy:
+        syncs += copy_between_stores(invocation, access, unusable=[sync.store for sync in syncs])
+    invocation.print_result(
+        lambda: result.document().model_copy(update={"stores": tuple(map(copy_document, syncs))}), copies_page(syncs)
+    )
+    raise_if_copying_was_cancelled(syncs)
+    return result.exit_status
+
+
+def _save_to_first_usable_store(
+    invocation: Invocation, access: ClusterAccess, save_to: Callable[[_SaveDestination], _SaveResult]
+) -> tuple[_SaveResult, list[StoreSync]]:
+    """Return the result and the stores that failed. Raises the main store's error if all stores fail."""
+    errors: dict[str, EtcdDrError] = {}
+    for name in (store.name for store in access.target.stores):
+        try:
+            result = save_to(_SaveDestination(access.in_store(name)))
+        except (StoreError, ManifestInvalid) as error:
+            errors[name] = error
+            warn_of_failure(invocation, f"cannot save the snapshot to {name}", Failure.of(error))
+        else:
+            return result, [StoreSync(failed, error=error) for failed, error in errors.items()]
+    raise errors[access.archive.name]
+
+
+def _save_snapshot(
+    invocation: Invocation, options: SnapshotSaveCommand, labels: Mapping[str, str], destination: _SaveDestination
+) -> _SaveResult:
+    access = destination.access
+    context = access.context
+    target = access.target
+    if target.talos is not None:
+        target = with_machine_configs(target, context)
+    request = TakeSnapshotRequest(
+        reason="on-demand",
+        taken_by=whoami(),
+        endpoint=options.endpoint or target.snapshot.endpoint,
+        labels={**target.labels, **labels},
+        accept_new_cluster_id=options.accept_new_cluster_id,
+        platform=target.platform,
+    )
+    ports = ConfiguredToolset(target, context, access.archive)
+    outcome = take_snapshot(request, dependencies=ports)
+    url, location = destination.finish(outcome.snapshot)
 
     source = outcome.source.observed
     rows: dict[Cell, Cell] = {
@@ -115,11 +191,11 @@ def save(invocation: Invocation, options: SnapshotSaveCommand) -> int:
         "took": format_duration(timedelta(seconds=outcome.duration_seconds)),
     }
     lines = [f"skipped {member.observed.label}: {member.reason}" for member in outcome.choice.rejected]
-    invocation.print_result(
+    return _SaveResult(
         lambda: _save_document(outcome, url),
-        lambda: _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings),
+        _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings),
+        ProofFailed.exit_status if outcome.failed_verifications else 0,
     )
-    return ProofFailed.exit_status if outcome.failed_verifications else 0
 
 
 def _save_document(outcome: SnapshotOutcome, url: str) -> SnapshotSaveDocument:
@@ -148,31 +224,29 @@ def _save_document(outcome: SnapshotOutcome, url: str) -> SnapshotSaveDocument:
 
 
 def _save_disaster_copy(
-    invocation: Invocation, file: Path | None, *, node: str | None, labels: Mapping[str, str], overwrite: bool
-) -> None:
+    invocation: Invocation, options: SnapshotSaveCommand, labels: Mapping[str, str], destination: _SaveDestination
+) -> _SaveResult:
     # Imported here, so that a regular save does not load the decoders for external backups.
     from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
     from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
 
-    with cancel_on_signals() as cancellation:
-        context = invocation.context(cancellation, fail_fast=False)
-        with _open_destination(invocation, context, file, overwrite=overwrite) as destination:
-            access = destination.access
-            target = access.target
-            ports = ConfiguredToolset(target, context, access.archive)
-            check_can_store(ports)
-            catalog = read_catalog(access.archive)
-            with open_best_copy([node] if node else ports.fleet.nodes(), dependencies=ports) as best:
-                request = ImportRequest(
-                    taken_by=whoami(),
-                    taken_at=context.clock.now(),
-                    platform="talos",
-                    labels={**target.labels, **labels},
-                    reason="disaster-copy",
-                    source=SourceFacts(kind="talos", endpoint=best.chosen.address, platform="talos"),
-                )
-                outcome = import_file(best.path, request, catalog, dependencies=ports)
-            url, location = destination.finish(outcome.snapshot)
+    access = destination.access
+    context = access.context
+    target = access.target
+    ports = ConfiguredToolset(target, context, access.archive)
+    check_can_store(ports)
+    catalog = read_catalog(access.archive)
+    with open_best_copy([options.endpoint] if options.endpoint else ports.fleet.nodes(), dependencies=ports) as best:
+        request = ImportRequest(
+            taken_by=whoami(),
+            taken_at=context.clock.now(),
+            platform="talos",
+            labels={**target.labels, **labels},
+            reason="disaster-copy",
+            source=SourceFacts(kind="talos", endpoint=best.chosen.address, platform="talos"),
+        )
+        outcome = import_file(best.path, request, catalog, dependencies=ports)
+    url, location = destination.finish(outcome.snapshot)
 
     document = DisasterCopyDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
@@ -190,7 +264,7 @@ def _save_disaster_copy(
     for copy in best.copies:
         description = f"revision {copy.status.current_revision}, {format_size(copy.size_bytes)}" if copy.status else "-"
         lines.append(f"copy from {copy.address}: {copy.problem or description}")
-    invocation.print_result(document, lambda: _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings))
+    return _SaveResult(lambda: document, _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings))
 
 
 def _result_page(
@@ -216,7 +290,7 @@ def _open_destination(
 ) -> Iterator[_SaveDestination]:
     if file is None:
         invocation.target().require_own_snapshots()
-        with open_cluster(invocation, context, by_members=by_members) as access:
+        with open_cluster(invocation, context, by_members=by_members, all_stores=True) as access:
             yield _SaveDestination(access)
         return
     destination = _validate_destination(file, overwrite=overwrite)

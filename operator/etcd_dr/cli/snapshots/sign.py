@@ -10,9 +10,17 @@ from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.output import Cell, Page, draw, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.snapshots.copying import (
+    copies_page,
+    copy_destinations,
+    copy_document,
+    raise_if_copying_was_cancelled,
+    warn_of_incomplete_copies,
+)
 from etcd_dr.cli.snapshots.formatting import signer_cell
 from etcd_dr.cli.snapshots.selection import resolve_snapshot
-from etcd_dr.cli.snapshots.verify import skipped_verification_documents
+from etcd_dr.cli.snapshots.stores import suggest_other_stores, warn_of_failure
+from etcd_dr.cli.snapshots.verify_output import skipped_verification_documents
 from etcd_dr.commands import SnapshotSignCommand
 from etcd_dr.documents.keys import SigningResultDocument, SnapshotSignDocument
 from etcd_dr.documents.records import VerificationDocument
@@ -24,8 +32,10 @@ from etcd_dr.domain.snapshots.catalog import RemovedSnapshot
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, singular_or_plural
-from etcd_dr.errors import ProofFailed, UsageError
+from etcd_dr.errors import Failure, ProofFailed, StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.copies.sync import StoreSync, distribute
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.removal import write_removal_record
 from etcd_dr.workflows.snapshots.sign import (
@@ -51,14 +61,18 @@ def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
     with (
         cancel_on_signals() as cancellation,
         open_cluster(
-            invocation, invocation.context(cancellation, suppressed_events=("snapshot.verified", "snapshot.vouched"))
-        ) as access,
+            invocation,
+            invocation.context(cancellation, suppressed_events=("snapshot.verified", "snapshot.vouched")),
+            all_stores=True,
+        ) as all_stores,
     ):
+        access = replace(all_stores, archive=all_stores.archive.without_copies)
         signature = None if options.dry_run else check_signer(access.store.signatures)
         ports = access.toolset.with_identities()
         now = access.context.clock.now()
         by = whoami()
-        snapshots, signed_before, removed = _select_snapshots(invocation, access, options.snapshots or (), by=by)
+        with suggest_other_stores(access.archive, [store.name for store in access.target.copies]):
+            snapshots, signed_before, removed = _select_snapshots(invocation, access, options.snapshots or (), by=by)
         examined: list[SigningCandidate] = []
         for snapshot in snapshots:
             examined.append(check_for_signing(snapshot, dependencies=ports))
@@ -74,6 +88,9 @@ def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
                     attest_snapshot(result, by=by, archive=access.archive)
             for record in removed:
                 write_removal_record(access.archive, record)
+        syncs = []
+        if all_stores.archive.copies and not options.dry_run:
+            syncs = _copy_signatures(invocation, all_stores, everything=options.everything)
 
     document = SnapshotSignDocument(
         cluster=access.cluster,
@@ -83,6 +100,7 @@ def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
         ),
         signed_before=tuple(str(snapshot.id) for snapshot in signed_before),
         removed=tuple(record.id for record in removed),
+        stores=tuple(map(copy_document, syncs)),
     )
 
     def page() -> Page:
@@ -92,9 +110,37 @@ def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
                 + (f" by {snapshot.signature.signer}" if snapshot.signature.signer else "")
             )
         yield _format_summary(len(intact), len(examined) - len(intact), len(removed), dry_run=options.dry_run)
+        yield from copies_page(syncs)
 
     invocation.print_result(document, page)
     return ProofFailed.exit_status if len(intact) < len(examined) else 0
+
+
+def _copy_signatures(invocation: Invocation, access: ClusterAccess, *, everything: bool) -> list[StoreSync]:
+    main, *copies = copy_destinations(access)
+    syncs = distribute(main.archive, copies)
+    warn_of_incomplete_copies(invocation, syncs)
+    raise_if_copying_was_cancelled(syncs)
+    for copy, sync in zip(copies, syncs, strict=True):
+        if everything and sync.error is None:
+            _warn_if_unsigned(invocation, copy.archive)
+    return syncs
+
+
+def _warn_if_unsigned(invocation: Invocation, archive: Archive) -> None:
+    """Warn about a copy's own snapshots and deletions. They are not signed, because the user has not reviewed them."""
+    try:
+        catalog = read_catalog(archive)
+        has_unsigned = bool(find_unsigned(archive, catalog) or find_removed(archive, catalog, by=whoami()))
+    except StoreError as error:
+        warn_of_failure(invocation, f"cannot check the signatures in {archive.name}", Failure.of(error))
+        return
+    if has_unsigned:
+        text = hint(
+            f"{archive.name} still has unsigned snapshots or deletion records. To review and sign them, run:",
+            ShellCommand(f"etcd-dr snapshot sign --all --store {archive.name}"),
+        )
+        invocation.warn(invocation.hints.complete(text))
 
 
 def _confirmation_text(intact: int, removed: int) -> str:

@@ -1,0 +1,251 @@
+"""The `etcd-dr snapshot delete` command, which deletes a snapshot from one store.
+
+Deletions do not propagate. The cluster's other stores are read only to check their pins and to report their copies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from datetime import datetime
+
+from etcd_dr.cli.cluster_access import ClusterAccess
+from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.output import Page, hint_block
+from etcd_dr.cli.process import whoami
+from etcd_dr.cli.snapshots.selection import parse_choice, resolve_snapshot
+from etcd_dr.cli.snapshots.stores import (
+    find_in_store,
+    open_stores,
+    suggest_other_stores,
+    warn_of_failure,
+    with_unselected_stores,
+)
+from etcd_dr.commands import (
+    RestorePointOptions,
+    SnapshotDeleteCommand,
+)
+from etcd_dr.documents.changes import TimeRangeDocument
+from etcd_dr.documents.copy_commands import StoreResultDocument
+from etcd_dr.documents.retention import (
+    BrokenSnapshotDeleteDocument,
+    MissingSnapshotDeleteDocument,
+    SnapshotDeleteDocument,
+)
+from etcd_dr.documents.snapshots import SnapshotDocument
+from etcd_dr.domain.changes.retention import windows_lost_without
+from etcd_dr.domain.clock_skew import format_time_ago
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.catalog import StoreCatalog
+from etcd_dr.domain.text import escape_unprintable, format_size
+from etcd_dr.errors import UsageError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.removal import (
+    acknowledge_vanished,
+    check_broken,
+    check_deletable,
+    delete_broken,
+    delete_snapshot,
+)
+
+_PRESENCE_PHRASES = {
+    "present": "still holds the snapshot",
+    "damaged": "still holds a damaged copy of the snapshot",
+    "unknown": "may still hold the snapshot",
+}
+
+
+def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
+    if options.broken:
+        snapshot_id = _parse_full_id(options.selection)
+        with _open_first_store(invocation) as (access, others):
+            _delete_broken(invocation, access, others, snapshot_id, options)
+        return
+    selector = parse_choice(options.selection)
+    with _open_first_store(invocation) as (access, others):
+        archive = access.archive
+        now = access.context.clock.now()
+        catalog = read_catalog(archive)
+        if options.selection.snapshot is not None and options.selection.snapshot in catalog.lost_ids:
+            _acknowledge_missing(invocation, access, others, SnapshotId.parse(options.selection.snapshot), options)
+            return
+        with suggest_other_stores(archive, [store.name for store in others]):
+            snapshot = resolve_snapshot(invocation, catalog, selector, uses_content=False)
+        freed_bytes = snapshot.stored_bytes
+        lost_ranges = windows_lost_without(read_change_log(archive), catalog.snapshots, {snapshot.id})
+        if not options.force:
+            check_deletable(archive, snapshot, catalog)
+            _raise_if_pinned_elsewhere(others, snapshot.id)
+        if lost_ranges:
+            invocation.note(describe_lost_ranges(lost_ranges, archive))
+        if not options.dry_run:
+            age = format_time_ago(snapshot.taken_at, now=now)
+            description = f"Snapshot {snapshot.id} (taken {age}, revision {snapshot.summary.revision})"
+            description += f" will be permanently deleted{from_store(archive)}"
+            confirm(invocation, description, cluster=access.cluster, yes=options.yes)
+            freed_bytes = delete_snapshot(archive, snapshot, catalog, force=options.force, by=whoami()).freed_bytes
+    document = SnapshotDeleteDocument(
+        snapshot=SnapshotDocument.of(snapshot),
+        freed_bytes=freed_bytes,
+        dry_run=options.dry_run,
+        moments_lost=tuple(TimeRangeDocument(since=since, until=until) for since, until in lost_ranges),
+        other_stores=_other_store_documents(others, snapshot.id),
+    )
+    text = _describe_deletion(archive, snapshot.id, freed_bytes, dry_run=options.dry_run)
+    invocation.print_result(document, [text, _other_stores_page(invocation, others, snapshot.id)])
+
+
+@contextmanager
+def _open_first_store(invocation: Invocation) -> Iterator[tuple[ClusterAccess, Sequence[StoreCatalog]]]:
+    """Yield the store to delete from, and the catalogs of the cluster's other stores."""
+    with (
+        open_stores(invocation, invocation.context(with_events=False)) as access,
+        with_unselected_stores(access) as archive,
+    ):
+        others = read_catalog(archive).stores[1:] if archive.copies else ()
+        for store in others:
+            if store.failure is not None:
+                warn_of_failure(
+                    invocation, f"cannot read {store.name}, so its pins and snapshots are unknown", store.failure
+                )
+        yield replace(access, archive=archive.without_copies), others
+
+
+def _raise_if_pinned_elsewhere(others: Sequence[StoreCatalog], snapshot_id: SnapshotId) -> None:
+    for store in others:
+        snapshot = find_in_store(store, snapshot_id)
+        if snapshot is not None and snapshot.is_pinned:
+            raise UsageError(
+                f"the snapshot is pinned in {store.name}, and pins apply to all stores",
+                subject=str(snapshot_id),
+                next_step=hint("Unpin the snapshot first:", ShellCommand(f"etcd-dr snapshot unpin {snapshot_id}")),
+            )
+
+
+def _presence(store: StoreCatalog, snapshot_id: SnapshotId) -> str:
+    if store.catalog is None:
+        return "unknown"
+    if (snapshot := find_in_store(store, snapshot_id)) is not None:
+        return "damaged" if snapshot.is_damaged else "present"
+    return "damaged" if any(entry.name == str(snapshot_id) for entry in store.catalog.unreadable) else "absent"
+
+
+def _other_store_documents(others: Sequence[StoreCatalog], snapshot_id: SnapshotId) -> tuple[StoreResultDocument, ...]:
+    return tuple(StoreResultDocument.of(store.name, _presence(store, snapshot_id), store.failure) for store in others)
+
+
+def _other_stores_page(invocation: Invocation, others: Sequence[StoreCatalog], snapshot_id: SnapshotId) -> Page:
+    for store in others:
+        presence = _presence(store, snapshot_id)
+        if presence == "absent":
+            yield f"{store.name} does not hold the snapshot"
+            continue
+        text = hint(
+            f"{store.name} {_PRESENCE_PHRASES[presence]}. To delete it there too, run:",
+            ShellCommand(f"etcd-dr snapshot delete --store {store.name} {snapshot_id}"),
+        )
+        yield hint_block(invocation.hints.complete(text), label="")
+
+
+def _suggest_repair(invocation: Invocation, others: Sequence[StoreCatalog], snapshot_id: SnapshotId) -> None:
+    if any(_presence(store, snapshot_id) == "present" for store in others):
+        text = hint(
+            "Another store holds this snapshot. To repair the snapshot instead of deleting it, run:",
+            ShellCommand(f"etcd-dr snapshot verify --repair {snapshot_id}"),
+        )
+        invocation.note(invocation.hints.complete(text))
+
+
+def from_store(archive: Archive) -> str:
+    """Return the phrase ` from STORE`, or an empty string if the cluster has only one store."""
+    return f" from {archive.name}" if archive.name else ""
+
+
+def describe_lost_ranges(lost_ranges: Sequence[tuple[datetime, datetime]], archive: Archive) -> str:
+    times = " and ".join(
+        f"from {since:%Y-%m-%d %H:%M} until {until:%Y-%m-%d %H:%M} UTC" for since, until in lost_ranges
+    )
+    return f"after this deletion, point-in-time recovery{from_store(archive)} will no longer be possible {times}"
+
+
+def _acknowledge_missing(
+    invocation: Invocation,
+    access: ClusterAccess,
+    others: Sequence[StoreCatalog],
+    snapshot_id: SnapshotId,
+    options: SnapshotDeleteCommand,
+) -> None:
+    _suggest_repair(invocation, others, snapshot_id)
+    if not options.dry_run:
+        description = (
+            f"Snapshot {snapshot_id} is missing from the store. It will be marked as intentionally removed and no "
+            "longer reported as missing"
+        )
+        confirm(invocation, description, cluster=access.cluster, yes=options.yes)
+        acknowledge_vanished(access.archive, snapshot_id, by=whoami())
+    text = f"{snapshot_id} {'would' if options.dry_run else 'will'} no longer be reported as missing"
+    document = MissingSnapshotDeleteDocument(
+        id=str(snapshot_id),
+        was_vanished=True,
+        freed_bytes=0,
+        dry_run=options.dry_run,
+        other_stores=_other_store_documents(others, snapshot_id),
+    )
+    invocation.print_result(
+        document, [text + from_store(access.archive), _other_stores_page(invocation, others, snapshot_id)]
+    )
+
+
+def _describe_deletion(archive: Archive, snapshot_id: SnapshotId, freed_bytes: int, *, dry_run: bool) -> str:
+    verb = "would be" if dry_run else "was"
+    return f"{snapshot_id} {verb} deleted{from_store(archive)} ({format_size(freed_bytes)})"
+
+
+def _parse_full_id(choice: RestorePointOptions) -> SnapshotId:
+    with suppress(ValueError):
+        if choice.snapshot is not None and choice.at is None and choice.revision is None:
+            return SnapshotId.parse(choice.snapshot)
+    raise UsageError(
+        "--broken requires the full ID of a snapshot",
+        next_step=hint(
+            "Use an ID from a line that starts with `unreadable` in this list:", ShellCommand("etcd-dr snapshot list")
+        ),
+    )
+
+
+def _delete_broken(
+    invocation: Invocation,
+    access: ClusterAccess,
+    others: Sequence[StoreCatalog],
+    snapshot_id: SnapshotId,
+    options: SnapshotDeleteCommand,
+) -> None:
+    fault = check_broken(access.archive, snapshot_id, force=options.force)
+    if not options.force:
+        _raise_if_pinned_elsewhere(others, snapshot_id)
+    _suggest_repair(invocation, others, snapshot_id)
+    freed_bytes = sum(stored.size_bytes for stored in access.store.list(access.layout.folder(snapshot_id)))
+    if not options.dry_run:
+        description = f"Snapshot {snapshot_id} has an unreadable manifest ({fault})."
+        confirm(
+            invocation,
+            f"{description} Its remaining objects ({format_size(freed_bytes)}) will be permanently deleted",
+            cluster=access.cluster,
+            yes=options.yes,
+        )
+        freed_bytes = delete_broken(access.archive, snapshot_id, force=options.force, by=whoami()).freed_bytes
+    document = BrokenSnapshotDeleteDocument(
+        id=str(snapshot_id),
+        fault=fault,
+        freed_bytes=freed_bytes,
+        dry_run=options.dry_run,
+        other_stores=_other_store_documents(others, snapshot_id),
+    )
+    text = _describe_deletion(access.archive, snapshot_id, freed_bytes, dry_run=options.dry_run)
+    invocation.print_result(
+        document, [f"{text}: {escape_unprintable(fault)}", _other_stores_page(invocation, others, snapshot_id)]
+    )

@@ -1,0 +1,327 @@
+"""The `etcd-dr snapshot prune` command, which applies each store's retention policy.
+
+The deletions in all stores are planned first, and are confirmed together. A failed store does not stop the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from pydantic import ValidationError
+
+from etcd_dr.cli.cluster_access import ClusterAccess
+from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.output import Cell, Page, hint_block, table
+from etcd_dr.cli.process import cancel_on_signals
+from etcd_dr.cli.snapshots.delete import describe_lost_ranges, from_store
+from etcd_dr.cli.snapshots.stores import (
+    failure_status,
+    open_stores,
+    store_failures,
+    warn_of_failure,
+    with_unselected_stores,
+)
+from etcd_dr.commands import (
+    SnapshotPruneCommand,
+)
+from etcd_dr.config.cluster import ChangesSection, RetentionSection
+from etcd_dr.config.fields import format_field_errors
+from etcd_dr.config.target import Target
+from etcd_dr.documents.common import FailureDocument
+from etcd_dr.documents.retention import (
+    InterruptedUploadDocument,
+    RemainingCopiesDocument,
+    RetentionDecisionDocument,
+    SegmentRemovalDocument,
+    SnapshotPruneDocument,
+    StorePruneDocument,
+)
+from etcd_dr.domain.changes.retention import windows_lost_without
+from etcd_dr.domain.clock_skew import format_table_age
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.retention.policy import RetentionDecision, RetentionPolicy
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import format_count, format_size
+from etcd_dr.errors import Failure, SnapshotDamaged, StoreError, UsageError
+from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.index import rebuild_index
+from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
+from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
+
+
+@dataclass(slots=True)
+class _StorePrune:
+    """The planned deletions in one store. `execute` replaces them with the results."""
+
+    access: ClusterAccess
+    catalog: Catalog
+    policy: RetentionPolicy
+    outcome: RetentionOutcome
+    swept: SweepOutcome
+
+    def execute(self) -> None:
+        archive = self.access.archive
+        target = self.access.target
+        self.outcome = apply_retention(archive, self.catalog, policy=self.policy, changes=_change_log_settings(target))
+        self.swept = sweep_uploads(archive, grace=target.upload_grace, dry_run=False)
+
+    @property
+    def failure(self) -> StoreError | None:
+        return self.outcome.failure or self.swept.failure
+
+    @property
+    def spared(self) -> dict[SnapshotId, str]:
+        return {snapshot.snapshot_id: snapshot.reason for snapshot in self.outcome.skipped}
+
+    @property
+    def uploads(self) -> list[InterruptedUploadDocument]:
+        groups = {"remove": self.swept.removed, "keep": self.swept.retained, "locked": self.swept.locked}
+        return [
+            InterruptedUploadDocument(name=upload.name, action=action, reason=upload.reason)
+            for action, uploads in groups.items()
+            for upload in uploads
+        ]
+
+
+def prune(invocation: Invocation, options: SnapshotPruneCommand) -> int:
+    keep_rules = {name: rule for name, rule in vars(options).items() if name.startswith("keep_") and rule is not None}
+    with (
+        cancel_on_signals() as cancellation,
+        open_stores(invocation, invocation.context(cancellation)) as access,
+    ):
+        policy = _resolve_policy(access.target, keep_rules)
+        if access.target.copies or access.target.unselected_stores:
+            return _prune_stores(invocation, access, options, override=policy if keep_rules else None)
+        run = _plan(invocation, access, policy, pins={})
+        if not options.dry_run:
+            _confirm(invocation, [run], yes=options.yes)
+            run.execute()
+    invocation.print_result(
+        lambda: _prune_document(access.cluster, _store_document(run, {}), (), dry_run=options.dry_run),
+        lambda: _store_page(invocation, run, {}),
+    )
+    return run.failure.exit_status if run.failure is not None else 0
+
+
+def _prune_stores(
+    invocation: Invocation, access: ClusterAccess, options: SnapshotPruneCommand, *, override: RetentionPolicy | None
+) -> int:
+    """Prune a cluster that has copies. If `override` is set, only the first store is pruned, with that policy."""
+    with with_unselected_stores(access) as archive:
+        combined = read_catalog(archive)
+    pins = {snapshot.summary.id: snapshot.pin for snapshot in combined.all_snapshots if snapshot.pin is not None}
+    stores = {archive.name: replace(access, archive=archive.without_copies)}
+    if override is None:
+        stores |= {store.name: access.in_store(store.name) for store in access.target.copies}
+    failures = store_failures(combined)
+    for name, failure in failures.items():
+        warn_of_failure(invocation, f"cannot read {name}, so its pins and snapshots are unknown", failure)
+
+    @contextmanager
+    def continue_on_error(name: str) -> Iterator[None]:
+        try:
+            yield
+        except (StoreError, SnapshotDamaged) as error:
+            failures[name] = Failure.of(error)
+            warn_of_failure(invocation, f"cannot prune {name}", failures[name])
+
+    runs = {}
+    for name, store in stores.items():
+        if name not in failures:
+            with continue_on_error(name):
+                runs[name] = _plan(invocation, store, override or store.target.retention.policy, pins=pins)
+    if not options.dry_run:
+        _confirm(invocation, list(runs.values()), yes=options.yes)
+        for name, run in runs.items():
+            with continue_on_error(name):
+                run.execute()
+    return _report_stores(invocation, combined, list(stores), runs, failures, dry_run=options.dry_run)
+
+
+def _report_stores(
+    invocation: Invocation,
+    combined: Catalog,
+    stores: Sequence[str],
+    runs: Mapping[str, _StorePrune],
+    failures: Mapping[str, Failure],
+    *,
+    dry_run: bool,
+) -> int:
+    remaining = _remaining_copies(combined, runs)
+
+    def document() -> SnapshotPruneDocument:
+        results = tuple(
+            StorePruneDocument(store=name, error=FailureDocument.of(failures[name]))
+            if name in failures
+            else _store_document(runs[name], remaining)
+            for name in stores
+        )
+        return _prune_document(combined.cluster, results[0], results, dry_run=dry_run)
+
+    def page() -> Page:
+        for index, name in enumerate(stores):
+            if index:
+                yield ""
+            yield f"store {name}:"
+            yield ("pruning failed", "bad") if name in failures else _store_page(invocation, runs[name], remaining)
+
+    invocation.print_result(document, page)
+    deletion_failures = [Failure.of(run.failure) for run in runs.values() if run.failure is not None]
+    return failure_status([failures[name] for name in stores if name in failures] + deletion_failures)
+
+
+def _resolve_policy(target: Target, keep_rules: dict[str, int | str]) -> RetentionPolicy:
+    configured = target.retention
+    if not keep_rules:
+        return configured.policy
+    inherited = {"min_restore_points": configured.min_restore_points, "time_zone": configured.time_zone}
+    try:
+        section = RetentionSection.model_validate({**inherited, **keep_rules})
+        section.check_against(target.schedule)
+    except ValueError as error:
+        message = "; ".join(format_field_errors(error)) if isinstance(error, ValidationError) else str(error)
+        raise UsageError(message, subject="--keep options") from error
+    return section.policy
+
+
+def _change_log_settings(target: Target) -> ChangesSection | None:
+    """Return None if this configuration disables recording, because the log's retention period is then unknown."""
+    return target.changes if target.changes.enabled else None
+
+
+def _plan(
+    invocation: Invocation, access: ClusterAccess, policy: RetentionPolicy, *, pins: Mapping[str, Pin]
+) -> _StorePrune:
+    archive = access.archive
+    rebuild_index(archive)
+    catalog = read_catalog(archive)
+    if pins:
+        catalog = replace(
+            catalog, snapshots=_with_pins(catalog.snapshots, pins), unsigned=_with_pins(catalog.unsigned, pins)
+        )
+    changes = _change_log_settings(access.target)
+    planned = apply_retention(archive, catalog, policy=policy, changes=changes, dry_run=True)
+    leftovers = sweep_uploads(archive, grace=access.target.upload_grace, dry_run=True)
+    if changes is None and planned.removed:
+        removed_ids = {decision.id for decision in planned.removed}
+        if lost_ranges := windows_lost_without(read_change_log(archive), catalog.snapshots, removed_ids):
+            invocation.note(
+                f"{describe_lost_ranges(lost_ranges, archive)}. To keep the snapshots that the change log needs, "
+                "specify the operator's configuration with --config FILE"
+            )
+    return _StorePrune(access, catalog, policy, planned, leftovers)
+
+
+def _with_pins(snapshots: Sequence[Snapshot], pins: Mapping[str, Pin]) -> tuple[Snapshot, ...]:
+    return tuple(replace(snapshot, pin=snapshot.pin or pins.get(snapshot.summary.id)) for snapshot in snapshots)
+
+
+def _confirm(invocation: Invocation, runs: Sequence[_StorePrune], *, yes: bool) -> None:
+    sentences = [_describe_plan(run) for run in runs if run.outcome.removed or run.swept.removed or run.outcome.changes]
+    if sentences:
+        confirm(invocation, ". ".join(sentences), cluster=runs[0].access.cluster, yes=yes)
+
+
+def _describe_plan(run: _StorePrune) -> str:
+    planned = run.outcome
+    text = f"{format_count(len(planned.removed), 'snapshot')} ({format_size(planned.freed_bytes)})"
+    if run.swept.removed:
+        text += f" and {format_count(len(run.swept.removed), 'interrupted upload')}"
+    if planned.changes:
+        text += f" and {format_size(sum(removal.size_bytes for removal in planned.changes))} of the change log"
+    return f"{text} of cluster {run.access.cluster} will be permanently deleted{from_store(run.access.archive)}"
+
+
+def _remaining_copies(combined: Catalog, runs: Mapping[str, _StorePrune]) -> dict[SnapshotId, list[str]]:
+    """Return the stores that hold an undamaged copy of each snapshot after pruning."""
+    remaining = {
+        snapshot.id: [location.store for location in snapshot.locations if not location.damage]
+        for snapshot in combined.all_snapshots
+    }
+    for name, run in runs.items():
+        for decision in run.outcome.removed:
+            remaining[decision.id] = [store for store in remaining.get(decision.id, ()) if store != name]
+    return remaining
+
+
+def _prune_document(
+    cluster: str, first: StorePruneDocument, stores: tuple[StorePruneDocument, ...], *, dry_run: bool
+) -> SnapshotPruneDocument:
+    return SnapshotPruneDocument(
+        cluster=cluster,
+        dry_run=dry_run,
+        decisions=first.decisions,
+        uploads=first.uploads,
+        changes=first.changes,
+        unreadable=first.unreadable,
+        freed_bytes=first.freed_bytes,
+        stores=stores,
+    )
+
+
+def _store_document(run: _StorePrune, remaining: Mapping[SnapshotId, list[str]]) -> StorePruneDocument:
+    outcome = run.outcome
+    spared = run.spared
+    removed = set() if outcome.dry_run else {decision.id for decision in outcome.removed}
+    return StorePruneDocument(
+        store=run.access.archive.name,
+        decisions=tuple(
+            RetentionDecisionDocument.of(
+                decision, is_removed=decision.id in removed, spared_because=spared.get(decision.id)
+            )
+            for decision in reversed(outcome.plan.decisions)
+        ),
+        uploads=tuple(run.uploads),
+        changes=tuple(map(SegmentRemovalDocument.of, outcome.changes)),
+        unreadable=tuple(entry.name for entry in outcome.plan.unreadable),
+        freed_bytes=outcome.freed_bytes,
+        remaining_copies=tuple(
+            RemainingCopiesDocument(id=str(decision.id), stores=remaining.get(decision.id, []))
+            for decision in outcome.removed
+        ),
+        error=FailureDocument.of(Failure.of(run.failure)) if run.failure is not None else None,
+    )
+
+
+def _store_page(invocation: Invocation, run: _StorePrune, remaining: Mapping[SnapshotId, list[str]]) -> Page:
+    outcome = run.outcome
+    spared = run.spared
+    now = run.access.context.clock.now()
+    if outcome.plan.decisions:
+        rows = (
+            _decision_row(decision, spared.get(decision.id), remaining.get(decision.id, ()), now)
+            for decision in reversed(outcome.plan.decisions)
+        )
+        yield table(("ID", "AGE", "", "REASON"), rows, right=("AGE",))
+    else:
+        yield f"no snapshots found for cluster {outcome.plan.cluster}"
+    for upload in run.uploads:
+        yield f"{upload.name}: {upload.action}: {upload.reason}"
+    for removal in outcome.changes:
+        until = f"{removal.segments[-1].name.until:%Y-%m-%d %H:%M} UTC"
+        yield f"change log up to {until} ({format_size(removal.size_bytes)}): remove: {removal.reason}"
+    for entry in outcome.plan.unreadable:
+        yield f"{entry.name}: skipped: {entry.reason}"
+    if run.failure is not None:
+        yield f"failed to remove: {run.failure}"
+        yield hint_block(invocation.hints.complete(run.failure.next_step), label="  next: ")
+    summary = f"{format_count(len(outcome.removed), 'snapshot')} {'would be ' if outcome.dry_run else ''}removed"
+    yield f"{summary} ({format_size(outcome.freed_bytes)}), {len(outcome.plan.kept) + len(spared)} kept"
+
+
+def _decision_row(
+    decision: RetentionDecision, spared_because: str | None, remaining: Sequence[str], now: datetime
+) -> tuple[Cell, ...]:
+    reasons = spared_because or "; ".join(map(str, decision.reasons))
+    action: Cell = "keep"
+    if not decision.is_kept:
+        action = ("skipped", "doubtful") if spared_because else ("remove", "bad")
+        if remaining and not spared_because:
+            reasons += f"; remains in {', '.join(remaining)}"
+    return str(decision.id), format_table_age(decision.snapshot.taken_at, now=now), action, reasons

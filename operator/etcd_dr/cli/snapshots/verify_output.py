@@ -1,0 +1,163 @@
+"""Converts verification results to tables, JSON documents and an exit status."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import timedelta
+
+from etcd_dr.cli.error_reporting import exit_status_for_code
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Cell, Page, hint_block, table
+from etcd_dr.cli.snapshots.formatting import key_file_warning_page, result_cell
+from etcd_dr.documents.common import FailureDocument
+from etcd_dr.documents.copy_commands import CopyProblemDocument
+from etcd_dr.documents.records import KeyFileCheckDocument, VerificationDocument
+from etcd_dr.documents.snapshots import SnapshotDocument, UnreadableEntryDocument
+from etcd_dr.documents.verification import (
+    ChangeLogVerificationDocument,
+    SkippedVerificationDocument,
+    StoreVerifyDocument,
+    VerifiedSnapshotDocument,
+)
+from etcd_dr.domain.snapshots.verification import VerificationResult
+from etcd_dr.domain.text import format_count, format_duration
+from etcd_dr.errors import Busy, Failure, ProofFailed
+from etcd_dr.workflows.copies.verify import StoreVerification
+from etcd_dr.workflows.snapshots.verify import VerifyOutcome
+
+
+def verification_status(outcomes: Sequence[VerifyOutcome], *, must_reach: bool) -> int:
+    """Return the exit status, which is 1 if a snapshot, its companion files or the change log is damaged.
+
+    If `must_reach` is set, a skipped or inconclusive verification also results in a nonzero status.
+    """
+    if any(outcome.is_damaged or outcome.has_damaged_companions or outcome.has_wrong_changes for outcome in outcomes):
+        return ProofFailed.exit_status
+    if not must_reach:
+        return 0
+    for outcome in outcomes:
+        if outcome.skipped:
+            return exit_status_for_code(outcome.skipped[0].code)
+        if any(verification.result is VerificationResult.INCONCLUSIVE for verification in outcome.verifications):
+            return Busy.exit_status
+    return 0
+
+
+def outcome_document(outcome: VerifyOutcome) -> VerifiedSnapshotDocument:
+    changes = None
+    if outcome.changes is not None:
+        changes = ChangeLogVerificationDocument(
+            result=outcome.changes.result,
+            detail=outcome.changes.detail,
+            behind=outcome.changes.base_snapshot_id,
+            changes=outcome.changes.changes,
+        )
+    return VerifiedSnapshotDocument(
+        snapshot=SnapshotDocument.of(outcome.snapshot),
+        is_damaged=outcome.is_damaged,
+        proofs=tuple(map(VerificationDocument.of, outcome.verifications)),
+        not_made=skipped_verification_documents(outcome),
+        not_recorded=outcome.store_error_message,
+        companions=outcome.companions.result if outcome.companions is not None else None,
+        duration_seconds=outcome.duration_seconds,
+        key_files=tuple(map(KeyFileCheckDocument.of, outcome.key_files)),
+        changes=changes,
+    )
+
+
+def skipped_verification_documents(outcome: VerifyOutcome) -> tuple[SkippedVerificationDocument, ...]:
+    return tuple(
+        SkippedVerificationDocument(level=skipped.level, code=skipped.code, reason=skipped.reason)
+        for skipped in outcome.skipped
+    )
+
+
+def verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome]) -> Page:
+    if len(outcomes) == 1:
+        [only] = outcomes
+        elapsed = format_duration(timedelta(seconds=only.duration_seconds))
+        yield f"checked snapshot {only.snapshot.id} (cluster {only.snapshot.summary.cluster}) in {elapsed}"
+        yield table(("CHECK", "RESULT", "DETAIL"), verification_rows(only))
+    else:
+        yield table(("SNAPSHOT", "RESULT", "DETAIL"), map(_summary_row, outcomes))
+        damaged = sum(outcome.is_damaged for outcome in outcomes)
+        yield f"{format_count(len(outcomes), 'snapshot')} checked, {damaged or 'none'} damaged"
+    yield from key_file_warning_page(invocation, outcomes[-1].key_files if outcomes else ())
+    for reason in dict.fromkeys(outcome.store_error_message for outcome in outcomes if outcome.store_error_message):
+        yield f"failed to record the result in the store: {reason}. Use --no-record to skip this step"
+
+
+def verification_rows(outcome: VerifyOutcome) -> Iterator[tuple[Cell, ...]]:
+    for verification in outcome.verifications:
+        yield verification.level.value, result_cell(verification.result), verification.detail
+    if outcome.companions is not None:
+        yield "companion files", result_cell(outcome.companions.result), outcome.companions.detail
+    if outcome.changes is not None:
+        yield "change log", result_cell(outcome.changes.result), outcome.changes.detail
+    for skipped in outcome.skipped:
+        yield skipped.level.value, ("skipped", "doubtful"), skipped.reason
+
+
+def _summary_row(outcome: VerifyOutcome) -> tuple[Cell, ...]:
+    failed = next(
+        (verification for verification in outcome.verifications if verification.result is VerificationResult.FAILED),
+        None,
+    )
+    if failed is not None:
+        return str(outcome.snapshot.id), ("DAMAGED", "bad"), f"{failed.level.value}: {failed.detail}"
+    if outcome.has_damaged_companions and outcome.companions is not None:
+        return str(outcome.snapshot.id), ("COMPANION FILES DAMAGED", "bad"), outcome.companions.detail
+    if outcome.has_wrong_changes and outcome.changes is not None:
+        return str(outcome.snapshot.id), ("CHANGE LOG INVALID", "bad"), outcome.changes.detail
+    passed = [verification.level for verification in outcome.verifications if verification.passed]
+    result = (max(passed, key=lambda level: level.rank).value, "good") if passed else ("not verified", "doubtful")
+    inconclusive = [
+        f"{verification.level.value}: {verification.detail}"
+        for verification in outcome.verifications
+        if not verification.passed
+    ]
+    skip_reasons = [f"{skipped.level.value} skipped: {skipped.reason}" for skipped in outcome.skipped]
+    return str(outcome.snapshot.id), result, "; ".join([*inconclusive, *skip_reasons])
+
+
+def store_document(store: StoreVerification) -> StoreVerifyDocument:
+    return StoreVerifyDocument(
+        store=store.archive.name,
+        verified=tuple(map(outcome_document, store.outcomes.values())),
+        absent=store.absent,
+        unreadable=tuple(map(UnreadableEntryDocument.of, store.unreadable)),
+        problems=tuple(
+            CopyProblemDocument(item=problem.item, error=FailureDocument.of(Failure.of(problem.error)))
+            for problem in (*store.damaged_segments.values(), *store.repair_problems)
+        ),
+        repaired=store.repaired,
+        error=FailureDocument.of(store.failure) if store.failure is not None else None,
+    )
+
+
+def stores_page(invocation: Invocation, stores: Sequence[StoreVerification]) -> Page:
+    for index, store in enumerate(stores):
+        if index:
+            yield ""
+        yield f"store {store.archive.name}:"
+        for path in store.repaired:
+            yield f"repaired: {path}"
+        if store.outcomes:
+            yield from verification_page(
+                invocation, sorted(store.outcomes.values(), key=lambda outcome: outcome.snapshot.order)
+            )
+        if store.absent:
+            absent = f"snapshot {store.absent[0]}" if len(store.absent) == 1 else f"{len(store.absent)} snapshots"
+            yield f"not in this store: {absent}"
+        for entry in store.unreadable:
+            yield f"unreadable: {entry.name}: {entry.reason}"
+        for problem in store.damaged_segments.values():
+            yield f"DAMAGED: {problem.item}: {problem.error.message}", "bad"
+        for problem in store.repair_problems:
+            yield f"cannot repair {problem.item}: {problem.error.message}", "bad"
+        if store.repair_problems and (next_step := store.repair_problems[0].error.next_step):
+            yield hint_block(invocation.hints.complete(next_step))
+        if store.failure is not None:
+            yield f"FAILED: {store.failure.message}", "bad"
+            if store.failure.next_step:
+                yield hint_block(invocation.hints.complete(store.failure.next_step))
