@@ -43,6 +43,10 @@ PROMISED = {
         comparing # s
         remembering # ms for a thousand changes
         """,
+    "bench_copy": """
+        | directory to directory | # | # | # | # | # + # = # | # | # |
+        | S3 to S3 | # | # | # | # | # + # = # | # | # |
+        """,
     "bench_fleet": """
         health rounds # of # due
         duration median # s, p99 # s, max # s
