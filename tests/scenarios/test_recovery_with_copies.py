@@ -6,15 +6,24 @@ import pytest
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.recovery.journal import RecoveryLock, RecoveryState
-from etcd_dr.errors import Busy, RecoveryLocked, RecoveryNotVouched, StoreDenied, StoreFull, StoreUnreachable
+from etcd_dr.errors import (
+    Busy,
+    ObjectLocked,
+    RecoveryLocked,
+    RecoveryNotVouched,
+    StoreDenied,
+    StoreFull,
+    StoreUnreachable,
+)
 from etcd_dr.wiring.recovery import recovery_journal
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.copies.outcome import CopyDestination
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
-from etcd_dr.workflows.journal.lock import acquire_lock, read_lock
+from etcd_dr.workflows.journal.lock import acquire_lock, read_lock, release_lock
 from etcd_dr.workflows.journal.status import read_recoveries
 from etcd_dr.workflows.journal.store import StoreJournal
+from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
@@ -307,3 +316,44 @@ def test_fetch_jobs_use_the_copy_if_the_main_store_fails_after_the_download(clus
     cluster.run(on_entry=when_done("fetch-snapshot", lambda: fail(cluster.store)))
 
     assert [cluster.offsite.layout.data(cluster.snapshot.id) in url for url in urls] == [True] * 3
+
+
+def make_immutable(store, monkeypatch):
+    """Reject deletions and overwrites, as container-level immutability and bucket retention do."""
+    put = store.put
+
+    def create_only(key, body, *, if_absent):
+        if key in store.keys and not if_absent:
+            raise ObjectLocked("the object is immutable")
+        return put(key, body, if_absent=if_absent)
+
+    def reject(_key):
+        raise ObjectLocked("the object is immutable")
+
+    monkeypatch.setattr(store, "put", create_only)
+    monkeypatch.setattr(store, "delete", reject)
+
+
+def test_recovery_is_taken_over_and_finished_with_only_an_immutable_store(cluster, monkeypatch):
+    make_immutable(cluster.offsite_store, monkeypatch)
+    disconnect(cluster.store)
+    cluster.stop_at("place_data")
+
+    outcome = cluster.take_over()
+
+    assert outcome.state is RecoveryState.FINISHED
+    assert read_lock(cluster.offsite) is None
+    assert read_catalog(cluster.offsite).newest.summary.reason == "recovery"
+    assert read_combined_marker(cluster.offsite).etcd_cluster_ids[-1] == cluster.plan.expected.cluster_id
+
+
+def test_immutable_store_can_be_locked_again(cluster, monkeypatch):
+    make_immutable(cluster.store, monkeypatch)
+    acquire_lock(cluster.main, OTHER_LOCK)
+    release_lock(cluster.main, OTHER_LOCK.recovery_id)
+
+    acquire_lock(cluster.main, THIRD_LOCK)
+
+    assert read_lock(cluster.main) == THIRD_LOCK
+    with pytest.raises(RecoveryLocked):
+        acquire_lock(cluster.main, OTHER_LOCK)

@@ -309,8 +309,11 @@ def _choose_snapshot(
         # This selects the newest snapshot of this cluster, or else the newest snapshot of any cluster.
         best = min(with_flags, key=lambda choice: len(choice.preconditions.required_flags))
         return replace(best, reasons=_truncate_skipped(skipped))
+    unreadable = (f"Note that {problem}." for problem in describe_unreadable_stores(catalog))
     return SnapshotChoice(
-        None, (), Preconditions(hint(*describe_unreadable_stores(catalog), _explain_no_snapshot(catalog, skipped)))
+        None,
+        (),
+        Preconditions(hint(_explain_no_snapshot(catalog, skipped), *unreadable)),
     )
 
 

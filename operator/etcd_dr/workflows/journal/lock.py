@@ -2,12 +2,16 @@
 
 If the cluster has several stores, a recovery takes the lock in every store that it can reach. A store that is down when
 the recovery finishes keeps its lock. That lock is ignored if the journal in any store shows that the recovery is over.
+
+An immutable store can neither delete nor overwrite the lock record. There, a record is superseded by a new record whose
+name is derived from the old one, and readers follow this chain to its end.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -105,14 +109,44 @@ def _finished_recoveries(archive: Archive, locks: Sequence[RecoveryLock]) -> set
     return finished_ids
 
 
-def _read_store_lock(archive: Archive) -> RecoveryLock | None:
+@dataclass(frozen=True, slots=True)
+class _StoredLock:
+    lock: RecoveryLock
+    key: str
+    successor_key: str
+
+    @property
+    def is_held(self) -> bool:
+        return self.lock.released_at is None
+
+
+def _read_last_record(archive: Archive) -> _StoredLock | None:
     store = archive.store
     key = lock_key(archive.layout)
+    digest = hashlib.sha256()
+    last = None
+    while True:
+        try:
+            body = store.get(key, limit_bytes=MAX_LOCK_BYTES)
+        except ObjectMissing:
+            return last
+        digest.update(body)
+        successor_key = f"{archive.layout.recoveries}lock-{digest.hexdigest()[:16]}.json"
+        last = _StoredLock(parse_recovery_record(RecoveryLock, body, subject=store.url(key)), key, successor_key)
+        key = successor_key
+
+
+def _read_store_lock(archive: Archive) -> RecoveryLock | None:
+    stored = _read_last_record(archive)
+    return stored.lock if stored is not None and stored.is_held else None
+
+
+def _replace_record(archive: Archive, stored: _StoredLock, lock: RecoveryLock) -> None:
+    """Overwrite or supersede a lock record. Raises ObjectExists if it has already been superseded."""
     try:
-        lock = parse_recovery_record(RecoveryLock, store.get(key, limit_bytes=MAX_LOCK_BYTES), subject=store.url(key))
-    except ObjectMissing:
-        return None
-    return lock if lock.released_at is None else None
+        archive.store.put(stored.key, canonical_json(lock), if_absent=False)
+    except ObjectLocked:
+        archive.store.put(stored.successor_key, canonical_json(lock), if_absent=True)
 
 
 def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool = False) -> AcquiredRecoveryLock:
@@ -128,15 +162,16 @@ def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool =
     if archive.copies:
         return _acquire_in_all_stores(archive, requested, take_over=take_over)
     is_atomic = archive.store.guarantees().put_if_absent
-    current = _read_store_lock(archive)
-    if current is None:
+    stored = _read_last_record(archive)
+    if stored is None or not stored.is_held:
         _create_lock(archive, requested)
         return AcquiredRecoveryLock(requested, is_atomic, is_new=True)
+    current = stored.lock
     if _has_same_holder(current, requested):
         return AcquiredRecoveryLock(current, is_atomic)
     if current.recovery_id != requested.recovery_id or not take_over:
         raise _locked_error(archive, current, requested)
-    archive.store.put(lock_key(archive.layout), canonical_json(requested), if_absent=False)
+    _replace_record(archive, stored, requested)
     return AcquiredRecoveryLock(requested, is_atomic, taken_from=current)
 
 
@@ -210,15 +245,13 @@ def release_lock(archive: Archive, recovery_id: str) -> bool:
     marked as released instead. Raises StoreError on other store failures.
     """
     archive.require_single_store()
-    current = _read_store_lock(archive)
-    key = lock_key(archive.layout)
-    if current is None or current.recovery_id != recovery_id:
+    stored = _read_last_record(archive)
+    if stored is None or not stored.is_held or stored.lock.recovery_id != recovery_id:
         return False
     try:
-        archive.store.delete(key)
+        archive.store.delete(lock_key(archive.layout))  # This also makes any later records unreachable.
     except (ObjectLocked, StoreDenied):
-        released = current.model_copy(update={"released_at": archive.context.clock.now()})
-        archive.store.put(key, canonical_json(released), if_absent=False)
+        _replace_record(archive, stored, stored.lock.model_copy(update={"released_at": archive.context.clock.now()}))
     return True
 
 
@@ -228,13 +261,14 @@ def _create_lock(archive: Archive, requested: RecoveryLock) -> None:
     body = canonical_json(requested)
     try:
         store.put(key, body, if_absent=True)
-    except ObjectExists as error:
-        current = _read_store_lock(archive)
-        if current == requested:
-            return  # An earlier attempt succeeded, but its response was lost.
-        if current is not None:
-            raise _locked_error(archive, current, requested) from error
-        store.put(key, body, if_absent=False)
+    except (ObjectExists, ObjectLocked):
+        # If the lock is held, it may still be ours, because the response to an earlier attempt may have been lost.
+        stored = _read_last_record(archive)
+        with suppress(ObjectExists):
+            if stored is None:
+                store.put(key, body, if_absent=False)
+            elif not stored.is_held:
+                _replace_record(archive, stored, requested)
     current = _read_store_lock(archive)
     if current != requested:
         if current is None:

@@ -109,7 +109,7 @@ def is_main_store_readable(catalog: Catalog) -> bool:
 def read_store(target: Target, archive: Archive, *, with_recoveries: bool = False) -> ClusterStoreState:
     catalog = read_catalog(archive, with_recoveries=with_recoveries)
     marker, failure = try_read_marker(archive) if is_main_store_readable(catalog) else (None, None)
-    if archive.copies:
+    if archive.copies or marker is not None:
         marker = read_combined_marker(archive)
     ledger = read_ledger(archive) if target.watch is not None else None
     now = archive.context.clock.now()

@@ -23,11 +23,12 @@ from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterFingerp
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, StoreError
+from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, ObjectLocked, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import load_marker_record, read_marker
 from etcd_dr.workflows.health.observe_members import LiveCluster
+from etcd_dr.workflows.markers import read_combined_marker, write_marker_extension
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies, verify_snapshot
 
@@ -61,9 +62,11 @@ def claim_prefix(
     if cluster_id in marker.etcd_cluster_ids:
         if not archive.store.signatures.public_key or (has_signature and is_trusted):
             return marker, ""
-        archive.write(key, marker)
-        return marker, "signed"
+        return marker, "signed" if _update_marker(archive, marker) else ""
     if not accept_new_cluster_id:
+        combined = read_combined_marker(archive.without_copies)
+        if combined is not None and cluster_id in combined.etcd_cluster_ids:
+            return combined, ""
         known_ids = ", ".join(marker.etcd_cluster_ids)
         signature_warning = (
             "" if is_trusted else f"The ownership record of the prefix ({key}) has no trusted signature."
@@ -76,8 +79,17 @@ def claim_prefix(
             signature_warning,
         )
     extended = marker.replace(etcd_cluster_ids=(*marker.etcd_cluster_ids, cluster_id))
-    archive.write(key, extended)
-    return extended, "extended"
+    return extended, "extended" if _update_marker(archive, extended) else ""
+
+
+def _update_marker(archive: Archive, marker: ClusterMarker) -> bool:
+    """Overwrite the marker. If it is immutable, store the new version next to it and return False."""
+    try:
+        archive.write(archive.layout.marker, marker)
+    except ObjectLocked:
+        write_marker_extension(archive, marker)
+        return False
+    return True
 
 
 def allowed_cluster_ids(archive: Archive, live: LiveCluster, *, requested_id: int | None) -> frozenset[int]:
