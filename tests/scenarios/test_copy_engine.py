@@ -8,8 +8,10 @@ from itertools import count
 
 import pytest
 
-from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.adapters.companions import LocalCompanionSource
+from etcd_dr.config.cluster import ChangesSection, CompanionsSection
 from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
@@ -19,11 +21,15 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes
 from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.clusters import read_marker
+from etcd_dr.workflows.companions import CompanionRequest
 from etcd_dr.workflows.copies.chain import copy_removal_history
 from etcd_dr.workflows.copies.changes import copy_changes
 from etcd_dr.workflows.copies.outcome import CopyDestination
+from etcd_dr.workflows.copies.recoveries import copy_recoveries
 from etcd_dr.workflows.copies.repair import repair_changes, repair_snapshot
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
+from etcd_dr.workflows.journal.lock import acquire_lock
+from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.commit import record_verifications
@@ -33,6 +39,7 @@ from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person, signatures_of
+from scenarios.recovery_world import made_plan
 from scenarios.world import World
 
 
@@ -66,10 +73,10 @@ class Store:
     def segments(self):
         return list_changes(self.archive)
 
-    def save(self):
+    def save(self, companions=None):
         self.cluster.clock.advance(60)
         request = TakeSnapshotRequest(reason="on-demand", taken_by="test")
-        return take_snapshot(request, dependencies=self._tools()).snapshot
+        return take_snapshot(request, dependencies=replace(self._tools(), companions=companions)).snapshot
 
     def verify(self, snapshot):
         self.cluster.clock.advance(60)
@@ -578,3 +585,92 @@ def test_truncated_segment_is_replaced_and_not_copied_back(main, offsite, missin
     offsite.copy_changes_from(main)
 
     assert offsite.contents == main.contents == expected
+
+
+@pytest.fixture
+def companions(tmp_path):
+    (tmp_path / "ca.key").write_text("private key")
+    return CompanionRequest([LocalCompanionSource([str(tmp_path / "ca.key")])], CompanionsSection())
+
+
+def test_companion_files_are_copied_and_repaired(main, offsite, companions):
+    snapshot = main.save(companions)
+    offsite.copy_from(main)
+    offsite.objects.flip_bit(offsite.layout.companions(snapshot.id), offset=-1)
+
+    offsite.repair_from(main, snapshot)
+
+    assert offsite.contents == main.contents
+
+
+def test_database_is_copied_without_its_damaged_companion_files(main, offsite, companions):
+    snapshot = main.save(companions)
+    main.objects.flip_bit(main.layout.companions(snapshot.id), offset=-1)
+
+    outcome = offsite.copy_from(main)
+
+    assert offsite.catalog.newest.is_verified
+    assert main.contents.keys() - offsite.contents.keys() == {problem.item for problem in outcome.problems} != set()
+
+
+def test_write_once_store_receives_snapshots_without_problems(main, offsite, monkeypatch):
+    main.save()
+    offsite.copy_from(main)
+    main.save()
+    claim_prefix(main.archive, etcd_cluster_id=0xABC, claimed_by="recovery", accept_new_cluster_id=True)
+    put = offsite.objects.put
+
+    def put_once(key, body, *, if_absent):
+        if key in offsite.objects.keys:
+            raise ObjectLocked("the container is immutable")
+        return put(key, body, if_absent=if_absent)
+
+    monkeypatch.setattr(offsite.objects, "put", put_once)
+
+    outcome = offsite.copy_from(main)
+
+    assert (offsite.ids, outcome.problems) == (main.ids, [])
+
+
+def write_recovery(store, *kinds, is_locked=False):
+    plan = made_plan()
+    now = store.cluster.clock.now()
+    journal = StoreJournal(store.archive)
+    journal.create(plan)
+    for number, kind in enumerate(kinds, start=1):
+        journal.append(JournalEntry(recovery_id=plan.recovery_id, number=number, at=now, kind=kind))
+    if is_locked:
+        acquire_lock(store.archive, RecoveryLock(recovery_id=plan.recovery_id, by="alice", place="/state", since=now))
+
+
+def test_finished_recovery_is_copied(main, offsite):
+    write_recovery(main, EntryKind.BEGUN, EntryKind.FINISHED)
+
+    outcome = copy_recoveries([main.archive], CopyDestination(offsite.archive))
+
+    assert (offsite.contents, outcome.records) == (main.contents, 3)
+
+
+def test_store_that_missed_the_end_of_a_recovery_is_completed_and_unlocked(main, offsite):
+    write_recovery(main, EntryKind.BEGUN, is_locked=True)
+    write_recovery(offsite, EntryKind.BEGUN, EntryKind.FINISHED)
+
+    copy_recoveries([offsite.archive], CopyDestination(main.archive, requires_trust=True))
+
+    assert main.contents == offsite.contents
+
+
+@pytest.mark.parametrize("case", ["unfinished", "diverged", "unsigned"])
+def test_running_recovery_keeps_its_journal_and_lock(main, offsite, case):
+    write_recovery(main, EntryKind.BEGUN, EntryKind.INTENT, is_locked=True)
+    second = EntryKind.RESUMED if case == "diverged" else EntryKind.INTENT
+    last = EntryKind.DONE if case == "unfinished" else EntryKind.FINISHED
+    with pytest.MonkeyPatch.context() as patch:
+        if case == "unsigned":
+            patch.setattr(offsite.objects, "signatures", NO_SIGNATURES)
+        write_recovery(offsite, EntryKind.BEGUN, second, last)
+    expected = main.contents
+
+    copy_recoveries([offsite.archive], CopyDestination(main.archive, requires_trust=True))
+
+    assert main.contents == expected

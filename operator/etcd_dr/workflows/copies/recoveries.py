@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from functools import partial
 
 from etcd_dr.domain.recovery.journal import (
@@ -18,7 +19,7 @@ from etcd_dr.domain.recovery.journal import (
     is_report_name,
     journal_damaged_error,
 )
-from etcd_dr.errors import RecoveryNotVouched
+from etcd_dr.errors import JournalDamaged, ManifestInvalid, ObjectLocked, RecoveryNotVouched, StoreDenied
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.objects import (
     from_any_source,
@@ -30,6 +31,7 @@ from etcd_dr.workflows.copies.objects import (
 )
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.ownership import read_sources, usable_sources
+from etcd_dr.workflows.journal.lock import read_lock, release_lock
 from etcd_dr.workflows.journal.store import StoreJournal
 
 _PLAN_NAME = "plan.json"
@@ -56,7 +58,19 @@ def copy_recoveries(sources: Sequence[Archive], destination: CopyDestination, *,
                         put_verified(archive, folder + name, body)
                     present[recovery_id].add(name)
                     outcome.records += 1
+    if present and not dry_run:
+        _release_leftover_lock(archive)
     return outcome
+
+
+def _release_leftover_lock(archive: Archive) -> None:
+    """Release the lock of a recovery that finished while this store was unreachable."""
+    with suppress(JournalDamaged, ManifestInvalid, ObjectLocked, StoreDenied):
+        lock = read_lock(archive, include_leftover=True)
+        if lock is None or not is_recovery_id(lock.recovery_id):
+            return
+        if JournalProgress.of(StoreJournal(archive).entries(lock.recovery_id)).state.is_terminal:
+            release_lock(archive, lock.recovery_id)
 
 
 def _list_records(archive: Archive) -> defaultdict[str, set[str]]:
