@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from alerts.case import Case, cases_in
 from alerts.changes import CHANGES
+from alerts.copies import COPIES
 from alerts.members import MEMBERS
 from alerts.recovery import RECOVERY
 from alerts.snapshots import SNAPSHOTS
 
-CASES: tuple[Case, ...] = (*cases_in(SNAPSHOTS), *cases_in(MEMBERS), *CHANGES, *RECOVERY)
+CASES: tuple[Case, ...] = (*cases_in(SNAPSHOTS), *cases_in(MEMBERS), *CHANGES, *COPIES, *RECOVERY)
 
 
 def cases_of(alert: str) -> tuple[Case, ...]:

@@ -76,7 +76,7 @@ def test_snapshot_does_not_wait_for_a_verification_and_retention_is_made_up_for(
     world.configure(retention=RetentionSection(keep_last=1, min_restore_points=1))
     world.look_at_schedule(then_seconds=3600)
 
-    with world.scope.deletion_lock:  # as a verification holds it
+    with world.scope.main.deletion_lock:  # as a verification holds it
         looking = Thread(target=world.look_at_schedule, daemon=True)
         looking.start()
         looking.join(60)

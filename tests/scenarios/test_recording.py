@@ -149,6 +149,7 @@ def test_changes_make_room_in_a_full_store(world: RecordingWorld) -> None:
     """They would wait until the disk here is full as well, though a snapshot is there that the policy gives up."""
     settings = {"retention": RetentionSection(keep_last=1), "changes": ChangesSection(enabled=True)}
     world.scope.target = replace(world.scope.target, **settings)
+    world.scope.main.policy = world.scope.target.retention.policy
     _, newest = world.take().snapshot, world.take().snapshot
     world.store.faults.capacity_bytes = sum(len(world.store.body(key)) for key in world.store.keys)
 

@@ -195,8 +195,8 @@ groups:
         annotations:
           summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable.
           description: >-
-            At least one etcd-dr replica cannot read store {{ $store }}. That replica cannot upload or verify snapshots
-            of cluster {{ $cluster }}.
+            At least one etcd-dr replica cannot use store {{ $store }}. That replica cannot upload or verify snapshots
+            of cluster {{ $cluster }} in this store.
           runbook_url: {{ $runbooks }}/store.md
       # When no replica has been able to read the store for two hours
       - alert: EtcdDRStoreUnreachableCritical
@@ -207,8 +207,8 @@ groups:
         annotations:
           summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable from all replicas.
           description: >-
-            No etcd-dr replica can read store {{ $store }}. New snapshots of cluster {{ $cluster }} cannot be uploaded,
-            and existing snapshots cannot be downloaded for a recovery.
+            No etcd-dr replica can use store {{ $store }}. Unless cluster {{ $cluster }} has a working copy, new
+            snapshots cannot be uploaded, and existing snapshots cannot be downloaded for a recovery.
           runbook_url: {{ $runbooks }}/store.md
       # When an object lock has blocked deletions for a day
       - alert: EtcdDRRetentionBlocked
@@ -221,6 +221,43 @@ groups:
             Store {{ $store }} rejects the deletion of expired snapshots of cluster {{ $cluster }}. An object lock lasts
             longer than the retention policy, so storage usage is growing.
           runbook_url: {{ $runbooks }}/store.md
+      # When a store has been more than 30 minutes behind another store of the same cluster for 10 minutes
+      - alert: EtcdDRCopyLagging
+        # Use the best replica, because a standby replica learns about a finished copy later than the leader.
+        expr: min by (cluster, store) (etcd_dr_copy_lag_seconds) > 1800
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Store {{ $store }} lacks recent backups of etcd cluster {{ $cluster }}.
+          description: >-
+            Store {{ $store }} is {{ $duration }} behind the other stores of cluster {{ $cluster }}. A recovery from
+            this store alone would lose more data than usual.
+          runbook_url: {{ $runbooks }}/copies.md
+      # When one of a cluster's stores has been unreadable or has failed to receive backups for 30 minutes
+      - alert: EtcdDRCopyFailing
+        # Use the worst replica, because only the leader writes. An unusable main store has its own alerts.
+        expr: >-
+          max by (cluster, store) (etcd_dr_copy_failing) == 1
+          unless on (cluster, store) min by (cluster, store) (etcd_dr_store_probe_success) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Backups of etcd cluster {{ $cluster }} cannot be copied to store {{ $store }}.
+          description: >-
+            The operator cannot read store {{ $store }}, or cannot copy a backup of cluster {{ $cluster }} to it. For
+            the cause, run `etcd-dr snapshot copy --to {{ $store }}`.
+          runbook_url: {{ $runbooks }}/copies.md
+      # When a damaged object in one of a cluster's stores has not been repaired for 30 minutes
+      - alert: EtcdDRCopyDamaged
+        expr: max by (cluster, store) (etcd_dr_copy_damaged_objects) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Store {{ $store }} has damaged backups of etcd cluster {{ $cluster }}.
+          description: >-
+            Store {{ $store }} contains damaged objects of cluster {{ $cluster }} ({{ $value }} in total) that could not
+            be repaired from another store.
+          runbook_url: {{ $runbooks }}/copies.md
   - name: etcd-dr.changes
     rules:
       # When `changes.enabled` is set, but no replica has recorded changes for 5 minutes

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Self
+
+from pydantic import Field
 
 from etcd_dr.documents.base import Duration, JsonDocument, Timestamp
 from etcd_dr.documents.changes import CoveredRangeDocument, TimeRangeDocument
@@ -13,6 +16,7 @@ from etcd_dr.documents.records import UsageRowDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.documents.upgrades import UpgradeOutlookDocument
 from etcd_dr.domain.changes.recording import ChangeLogStatus
+from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.objects.inventory import NamespaceLoss
@@ -57,6 +61,28 @@ class StoreStatusDocument(JsonDocument):
     read_at: Timestamp | None
     failure: FailureDocument | None
     put_if_absent: bool | None
+
+
+class CopyStatusDocument(JsonDocument):
+    name: str
+    read_at: Timestamp | None
+    lag_seconds: Duration
+    snapshots: int | None
+    changes_until: Timestamp | None
+    damaged: tuple[str, ...] | None
+    failure: FailureDocument | None
+
+    @classmethod
+    def of(cls, store: StoreCondition, lag: timedelta) -> Self:
+        return cls(
+            name=store.name,
+            read_at=store.read_at,
+            lag_seconds=lag,
+            snapshots=None if store.catalog is None else len(store.catalog.snapshots),
+            changes_until=store.changes_until,
+            damaged=None if store.catalog is None else store.damaged,
+            failure=None if store.failure is None else FailureDocument.of(store.failure),
+        )
 
 
 class RecordingStatusDocument(JsonDocument):
@@ -192,6 +218,7 @@ class ClusterDetailDocument(JsonDocument):
     next_version: UpgradeOutlookDocument | None
     schedule: ScheduleStatusDocument
     store: StoreStatusDocument
+    stores: tuple[CopyStatusDocument, ...] = Field(default=(), exclude_if=lambda value: not value)
     changes: RecordingStatusDocument | None
     recovery: ObservedRecoveryDocument | None
     vanished: RecentDeletionsDocument | None

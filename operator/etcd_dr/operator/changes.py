@@ -406,7 +406,7 @@ class RecordingSession:
         if snapshot is None:
             return None
         comparison = snapshot.summary.changes
-        catalog = self._scope.state.catalog
+        catalog = self._scope.main.condition.catalog
         matching_times = [
             earlier.taken_at
             for earlier in (catalog.snapshots if catalog is not None else ())

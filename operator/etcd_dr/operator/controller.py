@@ -20,15 +20,15 @@ from etcd_dr.adapters.context import steady_seconds
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
+from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.snapshots.schedule import choose_for_reverification
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.errors import ObjectMissing, StoreError
+from etcd_dr.errors import StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.changes import ChangeRecording
+from etcd_dr.operator.copies import StoreCopier
+from etcd_dr.operator.copy_loops import CopyLoops
 from etcd_dr.operator.defragmentation import DefragmentationJob
-from etcd_dr.operator.drills import raise_if_not_recorded
 from etcd_dr.operator.external_backups import ExternalBackupJob
 from etcd_dr.operator.mass_deletion import MassDeletionDetector
 from etcd_dr.operator.metrics import OperatorMetrics
@@ -37,10 +37,12 @@ from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.operator.store_check import StoreCheck
 from etcd_dr.operator.upgrade_readiness import UpgradeReadinessJob
+from etcd_dr.operator.verification import StoreVerifier
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.operator import Leadership, Term
 from etcd_dr.wiring import layout_of, open_store, with_external_backups
+from etcd_dr.wiring.copies import open_archives
 from etcd_dr.wiring.maintenance import maintenance_ports
 from etcd_dr.wiring.members import connect_etcd, key_counter, make_health_monitor, mass_deletion_thresholds
 from etcd_dr.wiring.toolset import ConfiguredToolset
@@ -58,11 +60,8 @@ from etcd_dr.workflows.readiness.settings import (
 )
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
-from etcd_dr.workflows.snapshots.index import rebuild_index
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
-from etcd_dr.workflows.snapshots.slots import SlotArbiter, sweep_claims
-from etcd_dr.workflows.snapshots.sweep import sweep_uploads
-from etcd_dr.workflows.snapshots.verify import verify_snapshot
+from etcd_dr.workflows.snapshots.slots import SlotArbiter
 
 _NODE_TIMEOUT_SECONDS = 60.0
 
@@ -88,6 +87,8 @@ class ClusterController:
         self._upgrade_readiness = UpgradeReadinessJob(scope)
         self.read_nodes = self._upgrade_readiness.read_nodes if scope.read_nodes is not None else None
         self.recording = ChangeRecording(scope, self._runs, connector=etcd, feeds=etcd) if etcd is not None else None
+        self.copiers = [StoreCopier(scope, *pair) for pair in self._runs.pruners.items() if scope.has_copies]
+        self.copy_loops = CopyLoops(scope, self.copiers)
 
     def check_health(self) -> None:
         scope = self._scope
@@ -102,6 +103,7 @@ class ClusterController:
             self._upgrade_readiness.evaluate()
 
     def refresh(self) -> None:
+        self.copy_loops.refresh()
         with self._scope.job("catalogue"):
             self._scope.read_catalog()
             self._runs.update_next_run()
@@ -112,7 +114,7 @@ class ClusterController:
         if pin_reason is not None:
             pin = Pin(at=scope.now(), by=occasion.by, reason=pin_reason)
             try:
-                pin_snapshot(scope.archive, snapshot.id, pin)
+                pin_snapshot(scope.stores_with(snapshot)[0].archive, snapshot.id, pin)
             except StoreError as error:
                 error.next_step = hint(
                     "The snapshot was saved but not pinned. To pin it, run:",
@@ -131,20 +133,17 @@ class ClusterController:
 
     def find_by_label(self, key: str, value: str) -> Snapshot | None:
         # Include unsigned snapshots, because this operator may have no signing key.
-        snapshots = self._scope.read_catalog().all_snapshots
+        snapshots = self._scope.read_combined_catalog().all_snapshots
         return next((snapshot for snapshot in reversed(snapshots) if snapshot.summary.labels.get(key) == value), None)
 
     def reverify(self) -> None:
+        """Verify the store. If there are copies, this only notifies each store's own thread."""
         scope = self._scope
+        for copier in self.copiers:
+            copier.is_verification_due = True
         with scope.term() as term:
-            if term is None:
-                return
-            with scope.job("verification"):
-                stored = scope.read_catalog().snapshots
-                for snapshot in choose_for_reverification(stored, fraction=scope.verified_fraction, now=scope.now()):
-                    self._verify(snapshot, term)
-                rebuild_index(scope.archive)
-                scope.read_catalog()
+            if term is not None and not scope.has_copies:
+                StoreVerifier(scope, scope.main).run(term.cancellation)
 
     def drill(self) -> None:
         schedule = drill_schedule(self._scope.target, cluster=self._scope.cluster)
@@ -164,24 +163,7 @@ class ClusterController:
             # Read the catalog first. Otherwise, the sweep's listing would delay that read and the readiness probe.
             if not scope.state.store_read_attempted:
                 self.refresh()
-            with scope.job("sweep"), scope.deletion_lock:
-                swept = sweep_uploads(scope.archive, grace=scope.target.upload_grace)
-                sweep_claims(scope.archive)
-                if swept.failure is not None:
-                    raise swept.failure
-
-    def _verify(self, snapshot: Snapshot, term: Term) -> None:
-        scope = self._scope
-        ports = scope.tools(term.cancellation)
-        level = VerificationLevel.INTACT if ports.decoder.has_identities else VerificationLevel.STORED
-        with scope.deletion_lock:
-            try:
-                scope.store.head(scope.layout.manifest(snapshot.id))
-            except ObjectMissing:
-                return  # the snapshot was deleted after it was selected, which is not damage
-            outcome = verify_snapshot(snapshot, up_to=level, dependencies=ports)
-        scope.count("verification", result="damaged" if outcome.is_damaged else "sound")
-        raise_if_not_recorded(outcome)
+            self._runs.pruners[scope.main].sweep()
 
 
 def make_controllers(
@@ -194,27 +176,31 @@ def make_controllers(
     leadership: Leadership,
     stack: ExitStack,
 ) -> dict[str, ClusterController]:
-    """Create a controller for each cluster. Each store is opened once and is closed when `stack` exits."""
+    """Create a controller for each cluster. The stores are closed when `stack` exits."""
     guard = MemberGuard()
     stores: dict[str, ObjectStore] = {}
     leases = config.kubernetes.leases if config.kubernetes else None
 
-    def make_controller(name: str, target: Target, *, verified_fraction: float) -> ClusterController:
+    def open_stores(name: str, target: Target) -> tuple[Archive, ...]:
+        if target.copies:  # a misconfigured store must not prevent backups to the other stores
+            return stack.enter_context(open_archives(target.stores, context, cluster=name, trust=config.trust))
         section = target.require_store()
         if section.name not in stores:
             stores[section.name] = stack.enter_context(closing(open_store(section, context, config.trust)))
-        store = stores[section.name]
+        return (Archive(stores[section.name], layout_of(section, name), context),)
+
+    def make_controller(name: str, target: Target, *, verified_fraction: float) -> ClusterController:
+        archive, *copies = open_stores(name, target)
         arbiter = None
         counter = None
         files = None
         digests = None
         etcd = None
         if target.watch is not None:
-            external_store = with_external_backups(store, target, context)
-            store = external_store
+            external_store = with_external_backups(archive.store, target, context)
+            archive = replace(archive, store=external_store)
             files = external_store.files
             stack.callback(files.close)
-        archive = Archive(store, layout_of(section, name), context)
         if leases and leases.enabled:
             arbiter = SlotArbiter(archive, now=steady_seconds)
         if mass_deletion_thresholds(target) is not None:
@@ -237,6 +223,7 @@ def make_controllers(
             metrics=metrics,
             leadership=leadership,
             tools=lambda stop: ConfiguredToolset(target, context.with_cancellation(stop), archive, guard=guard),
+            copies=tuple(copies),
             verified_fraction=verified_fraction,
             counter=counter,
             arbiter=arbiter,
@@ -263,6 +250,8 @@ def initial_cluster_state(target: Target, *, now: datetime, reading_interval: ti
     return ClusterState(
         cluster=name,
         store=target.require_store().name,
+        stores=tuple(StoreCondition(store.name) for store in target.stores) if target.copies else (),
+        monitored_since=now,
         schedule_gap=schedule_interval(target, now=now),
         schedule_jitter=section.jitter if section is not None else timedelta(0),
         objectives=objectives_of(target),

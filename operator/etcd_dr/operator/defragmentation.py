@@ -10,6 +10,9 @@
 
 from __future__ import annotations
 
+import time
+from threading import Thread
+
 from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.maintenance.plan import (
     DefragmentationBlocker,
@@ -18,6 +21,7 @@ from etcd_dr.domain.maintenance.plan import (
     plan_defragmentation,
     snapshot_blocker,
 )
+from etcd_dr.domain.recovery.status import MonitoredRecovery
 from etcd_dr.errors import EtcdError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import try_lock
@@ -27,6 +31,7 @@ from etcd_dr.ports.operator import Term
 from etcd_dr.workflows.defragmentation_record import read_maintenance_record
 from etcd_dr.workflows.maintenance.defragment import Defragmenter
 
+_COPY_READ_SECONDS = 5.0
 _NODE_RECHECK_SECONDS = 3600.0  # avoids inspecting the nodes every minute
 
 
@@ -74,6 +79,8 @@ class DefragmentationJob:
         scope = self._scope
         if scope.defragmentation_ports is None:
             return None
+        if scope.has_copies and (recovery := self._find_recovery_in_copies()) is not None:
+            return DefragmentationBlocker(DefragmentationBlockReason.RECOVERY, recovery.summary, recovery.next_step)
         with try_lock(scope.snapshot_lock) as acquired:
             if not acquired:
                 return snapshot_blocker("a snapshot is in progress")
@@ -82,6 +89,21 @@ class DefragmentationJob:
                     scope.context.with_cancellation(term.cancellation), scope.archive, scope.snapshot_facts()
                 )
                 return Defragmenter(ports, by=term.holder or TAKEN_BY, when_needed=True).defragment_next()
+
+    def _find_recovery_in_copies(self) -> MonitoredRecovery | None:
+        """Return the unfinished recovery, if any. For a copy that is slow to respond, its last known state applies."""
+        read = self._scope.try_read_catalog
+        idle = [store for store in self._scope.stores[1:] if store.reading_since is None]
+        threads = [
+            Thread(target=read, args=(store,), name=f"recovery-check-{store.name}", daemon=True) for store in idle
+        ]
+        deadline = time.monotonic() + _COPY_READ_SECONDS
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join(max(0.0, deadline - time.monotonic()))
+        recovery = self._scope.state.recovery.value
+        return recovery if recovery is not None and not recovery.state.is_over else None
 
     def _handle_outcome(self, outcome: Defragmentation | DefragmentationBlocker | None) -> None:
         scope = self._scope

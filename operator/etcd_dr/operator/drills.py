@@ -70,6 +70,7 @@ class OperatorDrillRunner:
             objective=target.objectives.rto,
             scratch=copy,
             restore_point=restore_point,
+            has_other_stores=self._scope.has_copies,
         )
         self._scope.count("drill", result=outcome.verification.result.value)
         return outcome

@@ -77,8 +77,12 @@ class BackgroundLoop:
         It is safe to call this method twice or before `start`.
         """
         self.request_stop()
+        return self.join(self._stop_timeout)
+
+    def join(self, seconds: float | None) -> bool:
+        """Wait for the thread to exit, and return whether it has exited."""
         if self._thread.is_alive():
-            self._thread.join(self._stop_timeout)
+            self._thread.join(seconds)
         return not self._thread.is_alive()
 
     def _run(self) -> None:

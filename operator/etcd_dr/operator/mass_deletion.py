@@ -32,7 +32,7 @@ from etcd_dr.domain.snapshots.mass_deletion import (
 )
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin, sanitize_namespaces
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import AccessDenied, EtcdError, Failure, MemberUnreachable
+from etcd_dr.errors import AccessDenied, EtcdError, Failure, MemberUnreachable, SnapshotNotFound, StoreError
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
 from etcd_dr.ports.operator import Term
@@ -142,7 +142,7 @@ class MassDeletionDetector:
             return self._scope.counter.count(report, refresh_event_prefixes=detect_events)
 
     def _handle_drop(self, drop: KeyCountDrop, settings: MassDeletionThresholds, term: Term) -> None:
-        catalog = self._scope.read_catalog()
+        catalog = self._scope.read_combined_catalog()
         if self._pending_drop is not None or not is_drop_recorded(catalog, drop):
             good_snapshot = last_snapshot_before_drop(catalog, drop, settings)
             if self._pending_drop is None:
@@ -150,22 +150,22 @@ class MassDeletionDetector:
             self._pending_drop = drop
             if good_snapshot is not None:
                 self._unpinned = good_snapshot.id
-                self._runs.retry_if_store_full(term, partial(self._pin, good_snapshot, drop))
+                self._pin(good_snapshot, drop, term)
                 self._unpinned = None
             has_later_snapshot = catalog.newest is not None and is_after_drop(catalog.newest, drop)
             if not has_later_snapshot and not self._runs.take_now(term, _SNAPSHOT_ORIGIN):
-                self._scope.read_catalog()
+                self._scope.read_combined_catalog()
                 return  # the running snapshot may predate the deletion, so retry on the next check
-            self._add_namespaces_to_pin(drop)
+            self._add_namespaces_to_pin(drop, term)
             self._pending_drop = None
         self._reported = drop
         self._cooldown_until = self._clock.now() + _COOLDOWN
         self._readings = self._readings[-1:]
         self._needs_baseline = False
 
-    def _add_namespaces_to_pin(self, drop: KeyCountDrop) -> None:
+    def _add_namespaces_to_pin(self, drop: KeyCountDrop, term: Term) -> None:
         scope = self._scope
-        catalog = scope.read_catalog()
+        catalog = scope.read_combined_catalog()
         objects = scope.state.objects
         if objects is None or catalog.newest is None:
             return
@@ -176,8 +176,8 @@ class MassDeletionDetector:
             if pin is not None and pin.fall is not None and pin.fall.at == drop.at:
                 updated_drop = drop.replace(namespaces=sanitize_namespaces(objects.most_affected_namespaces))
                 updated_pin = pin.replace(fall=updated_drop)
-                pin_snapshot(scope.archive, snapshot.id, updated_pin)
-                scope.read_catalog()
+                self._write_pin(snapshot, updated_pin, term)
+                scope.read_combined_catalog()
 
     def _report(self, drop: KeyCountDrop, good_snapshot: Snapshot | None) -> None:
         self._scope.context.events.emit(
@@ -189,6 +189,20 @@ class MassDeletionDetector:
             pinned=str(good_snapshot.id) if good_snapshot is not None else None,
         )
 
-    def _pin(self, good_snapshot: Snapshot, drop: KeyCountDrop) -> None:
+    def _pin(self, good_snapshot: Snapshot, drop: KeyCountDrop, term: Term) -> None:
         pin = Pin(at=self._clock.now(), by=PINNED_BY, reason=pin_reason(drop, earlier=good_snapshot.pin), fall=drop)
-        pin_snapshot(self._scope.archive, good_snapshot.id, pin)
+        self._write_pin(good_snapshot, pin, term)
+
+    def _write_pin(self, snapshot: Snapshot, pin: Pin, term: Term) -> None:
+        """Write a pin to the first working store that has the snapshot. The other stores receive it by copying."""
+        errors = []
+        for store in self._scope.stores_with(snapshot):
+            try:
+                self._runs.pruners[store].retry_if_full(term, partial(pin_snapshot, store.archive, snapshot.id, pin))
+                if self._scope.has_copies:
+                    self._scope.read_catalog(store)  # retention in the other stores relies on the cached pins
+            except (StoreError, SnapshotNotFound) as error:
+                errors.append(error)
+            else:
+                return
+        raise errors[0]

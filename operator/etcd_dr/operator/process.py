@@ -11,6 +11,7 @@ would not fix an outage of either. `/storez`, which `helm test` uses, checks whe
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable
 from concurrent import futures
 from contextlib import ExitStack
@@ -36,6 +37,7 @@ from etcd_dr.operator.logs import library_logs_as_events
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.notifications import make_notification_sender, may_notify
 from etcd_dr.operator.requests import RequestController, make_request_dependencies
+from etcd_dr.operator.retention import SWEEP_INTERVAL
 from etcd_dr.operator.scheduler import CronSlotTrigger, JobScheduler, StaggeredTrigger
 from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.operator.status import ClusterState, StatusBoard
@@ -51,7 +53,7 @@ if TYPE_CHECKING:
     from etcd_dr.operator.recoveries import RecoveryController
 
 _VERIFY_JITTER = timedelta(minutes=30)
-_SWEEP_INTERVAL = timedelta(hours=6)
+_LAST_COPY_SECONDS = 5.0
 _NODE_CHECK_INTERVAL = timedelta(minutes=5)  # most runs find that no inspection is due
 _DEFRAGMENTATION_INTERVAL = timedelta(minutes=1)  # also spaces out the defragmentation of members
 _MAX_HEALTH_WORKERS = 16
@@ -187,6 +189,8 @@ class OperatorProcess:
         self.leadership.start()
         for recording in self._recordings:
             recording.start()
+        for controller in self.controllers.values():
+            controller.copy_loops.start()
         self._notifications.start()
         for requests in self._requests:
             requests.start()
@@ -213,7 +217,11 @@ class OperatorProcess:
         finished = Event()
         waiter = Thread(target=self._stop_work, args=(finished,), name="stop", daemon=True)
         waiter.start()
+        deadline = time.monotonic() + grace
         waiter.join(timeout=grace)
+        deadline = min(deadline, time.monotonic() + _LAST_COPY_SECONDS)
+        for controller in self.controllers.values():
+            controller.copy_loops.join(deadline=deadline)  # the next leader completes any unfinished copy
         self._notifications.stop()
         self._http.stop()
         is_clean = finished.is_set()
@@ -284,6 +292,8 @@ class OperatorProcess:
         finally:
             for recording in self._recordings:
                 recording.stop()
+            for controller in self.controllers.values():
+                controller.copy_loops.request_stop()
             self._scheduler.stop()
             self._store_check_pool.shutdown(cancel_futures=True)
         finished.set()
@@ -303,7 +313,7 @@ class OperatorProcess:
         add_periodic("health", "rounds", cluster.health.interval, controller.check_health)
         add_periodic("catalogue", "catalogues", self._config.operator.catalogue_interval, controller.refresh)
         add_periodic("store-check", "rounds", CHECK_INTERVAL / 2, partial(self._check_store_until_usable, name))
-        add_periodic("sweep", "reading", _SWEEP_INTERVAL, controller.sweep)
+        add_periodic("sweep", "reading", SWEEP_INTERVAL, controller.sweep)
         if mass_deletion_thresholds(self._targets[name]) is not None:
             add_periodic("tripwire", "tripwires", cluster.tripwire.interval, controller.check_key_count)
         if controller.read_nodes is not None:

@@ -119,7 +119,7 @@ class SegmentUploader(BackgroundLoop):
         encoder = scope.tools(term.cancellation).encoder
         store_next = partial(writer.store_next, scope.archive, encoder, merge=not is_last)
         while is_last or not term.cancellation.is_cancelled:
-            stored = self._runs.retry_if_store_full(term, store_next)
+            stored = self._runs.pruners[scope.main].retry_if_full(term, store_next)
             if stored is None:
                 break
             covered_until = status.state.covered_until
@@ -129,6 +129,7 @@ class SegmentUploader(BackgroundLoop):
             status.update(covered_until=stored.metadata.until, revision=stored.metadata.last)
             scope.count("changes_recorded", stored.changes)
             scope.count("changes_stored_bytes", stored.segment.size_bytes)
+            scope.on_segment_saved(stored.segment)
 
     def _find_base(self, writer: RecordingWriter, first: RecordedBatch, term: Term) -> None:
         scope = self._scope
@@ -183,7 +184,7 @@ class SegmentUploader(BackgroundLoop):
         is_busy = False
         min_delay = 0.0
         try:
-            is_busy = not self._runs.take_now(term, SnapshotRunOrigin("changes"))
+            is_busy = not self._runs.take_now(term, SnapshotRunOrigin("changes"), allows_failover=False)
             min_delay = _MIN_SNAPSHOT_INTERVAL_SECONDS
         finally:
             if not is_busy:

@@ -5,9 +5,8 @@
 - Only one snapshot runs at a time. If a trigger fires during a snapshot, the check is retried a few seconds later.
 - A drill normally tests a stored snapshot. If the operator cannot decrypt that snapshot, the drill tests an unencrypted
   copy of the next snapshot.
-- Pruning is postponed if a running verification or drill does not finish within a few seconds. This avoids blocking the
-  snapshot threads, which all clusters share.
-- If the store is full, it is pruned and the write is retried once, so that backups do not stop permanently.
+- If the main store is unusable, the snapshot goes to the first working copy, and the slot is claimed in that store.
+  Replicas that disagree about which store works can each take a snapshot, but the slot is never skipped.
 - The lease holder takes the snapshot. It also claims the schedule slot in the store, which guarantees one snapshot per
   slot even if the lease expires while the process is paused (workflows/snapshots/slots.py).
 - If leases are unavailable, the other replicas wait for the previous leader to take the snapshot. The wait is short if
@@ -17,55 +16,52 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from math import inf
-from pathlib import Path
+from functools import partial
 from typing import TypeVar
 
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.schedule import CronSchedule, DueRun, drill_is_due, next_run, retry_delay
 from etcd_dr.domain.snapshots.selection import parse_selector, select
-from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotLocation
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     Busy,
     Cancelled,
     EtcdDrError,
     Failure,
+    ForeignCluster,
     IdentityMissing,
     LocalStorageFull,
+    ManifestInvalid,
     StoreError,
-    StoreFull,
 )
 from etcd_dr.operator.drills import OperatorDrillRunner, can_read_snapshot, raise_if_not_recorded
 from etcd_dr.operator.jobs import try_lock
+from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.object_counts import SnapshotObjectCounter
+from etcd_dr.operator.retention import StorePruner
 from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.operator.stores import StoreScope
 from etcd_dr.ports.context import raise_if_cancelled
+from etcd_dr.ports.object_store import StoreGuarantees
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, SnapshotHooks
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
-from etcd_dr.workflows.snapshots.retention import RetentionOutcome, add_free_space_hint, apply_retention
 from etcd_dr.workflows.snapshots.slots import BusySlot, ClaimedSlot, SlotArbiter
-from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 
 TAKEN_BY = "etcd-dr operator"
 _LAST_LEADER_HEAD_START = timedelta(seconds=15)
 _FAILURES_BEFORE_STEP_DOWN = 3  # another replica may still be able to reach etcd and the store
 _CANCELLATION_POLL_SECONDS = 1.0
-_DELETION_LOCK_TIMEOUT_SECONDS = 3.0
 _RETENTION_RETRY_DELAY = timedelta(minutes=5)
 _LISTING_RETRY_DELAY = timedelta(minutes=1)
 _BUSY_RETRY_DELAY = timedelta(seconds=5)
-_CLEANUP_RETRY_SECONDS = 55.0
-_EARLY_RETENTION_RETRY_SECONDS = 24 * 3600.0
-_FULL_STORE_UPLOAD_GRACE = timedelta(hours=1)
 
 _ResultT = TypeVar("_ResultT")
 
@@ -94,12 +90,11 @@ class SnapshotRunner:
         self._scope = scope
         self._snapshot_lock = scope.snapshot_lock
         self._drills = OperatorDrillRunner(scope)
-        self._is_retention_pending = False
         self._own_failures = 0  # the count on the board includes the failures of the previous leader
         self._is_drill_pending = False
         self.before_retention: Callable[[Term], SnapshotId | None] = lambda _: None
-        self._next_cleanup_at = -inf
-        self._next_early_retention_at = -inf
+        self.pruners = {store: StorePruner(scope, store, self._run_before_retention) for store in scope.stores}
+        self._failovers = 0
 
     def check_schedule(self) -> datetime | None:
         """Take a snapshot if one is due. Return the time of the next check, or None to wait for the next trigger."""
@@ -114,7 +109,7 @@ class SnapshotRunner:
                     self._publish_next_run(schedule)
                     return None
                 with self._scope.job("snapshot") as job:
-                    return self._save_if_due(schedule, term)
+                    return self._with_failover(lambda store: self._save_if_due(store, schedule, term))
                 return self._record_failure(job.error, schedule)
 
     def update_next_run(self) -> None:
@@ -122,47 +117,42 @@ class SnapshotRunner:
             if term is None and self._scope.schedule is not None:
                 self._publish_next_run(self._scope.schedule)
 
-    def take_now(self, term: Term, origin: SnapshotRunOrigin) -> bool:
+    def take_now(self, term: Term, origin: SnapshotRunOrigin, *, allows_failover: bool = True) -> bool:
         """Take an unscheduled snapshot, or return False if a snapshot is already running. Errors propagate."""
         with try_lock(self._snapshot_lock) as acquired:
-            if acquired:
-                self._save(term, origin)
+            if acquired and allows_failover:
+                self._with_failover(lambda store: self._save(store, term, origin))
+            elif acquired:
+                self._save(self._scope.main, term, origin)
         return acquired
-
-    def retry_if_store_full(self, term: Term, write: Callable[[], _ResultT], *, is_saving: bool = False) -> _ResultT:
-        """Call `write` and return its result. If the store is full, free up space and retry once.
-
-        Set `is_saving` only if the caller holds the snapshot lock, which guarantees that this process is not uploading
-        another snapshot. If the store is still full, the error is raised with a hint that explains how to free up more
-        space.
-        """
-        scope = self._scope
-        try:
-            return write()
-        except (StoreFull, LocalStorageFull) as error:
-            if not self._is_store_full(error):
-                raise
-            outcome, is_freed = self._free_space(term, is_saving=is_saving)
-            if not is_freed:
-                add_free_space_hint(error, scope.cluster, scope.target.retention.policy, outcome)
-                raise
-
-        try:
-            return write()
-        except (StoreFull, LocalStorageFull) as error:
-            if not self._is_store_full(error):
-                raise
-            if is_saving:
-                # Deleting did not help. Either other clients are filling the store, or it retains deleted objects.
-                self._next_early_retention_at = scope.context.clock.monotonic() + _EARLY_RETENTION_RETRY_SECONDS
-            add_free_space_hint(error, scope.cluster, scope.target.retention.policy, outcome)
-            raise
 
     def take_on_demand(self, term: Term, origin: SnapshotRunOrigin) -> Snapshot:
         with self._lock_snapshots(term):
-            snapshot = self._take_on_demand(term, origin)
-            self._run_retention(self._scope.read_catalog(), term)
+            with self._counting_failure():
+                store, snapshot = self._with_failover(lambda store: (store, self._take(store, term, origin, NO_HOOKS)))
+            self._scope.read_catalog(store)
+            self.pruners[store].prune(term)
         return snapshot
+
+    def _with_failover(self, save: Callable[[StoreScope], _ResultT]) -> _ResultT:
+        """Call `save` with the main store, then with each copy until a store works.
+
+        If no store works, the main store's error is raised.
+        """
+        scope = self._scope
+        errors = []
+        for store in scope.failover_order():
+            try:
+                return save(store)
+            except EtcdDrError as error:
+                if not scope.has_copies or not self._is_store_fault(store, error):
+                    raise
+                if store.condition.read_failure is None:
+                    store.report_write_failure("snapshot", error)
+                else:  # the failed read is already published
+                    log_failure(scope.context.events, "catalogue.failed", error, level="error", **store.labels)
+                errors.append(error)
+        raise errors[0]
 
     def drill_on_demand(self, term: Term, origin: SnapshotRunOrigin, *, selector: str) -> DrillOutcome:
         """Run a restore drill on the selected snapshot.
@@ -170,14 +160,14 @@ class SnapshotRunner:
         If `selector` is `fresh`, a new snapshot is taken. An empty selector uses the latest verified snapshot if the
         operator can decrypt it, or a new snapshot otherwise. Snapshot and drill errors propagate to the caller.
         """
-        ports = self._scope.tools(term.cancellation)
         if selector != "fresh":
-            catalog = self._scope.read_catalog()
+            catalog = self._scope.read_combined_catalog()
+            ports = self._scope.reading_tools(term.cancellation)
             chosen = catalog.newest_verified
             if selector:
                 chosen = select(catalog, parse_selector(selector), has_options=False).snapshot
             if chosen is not None and can_read_snapshot(ports, chosen):
-                with self._scope.deletion_lock:
+                with self._scope.stores_with(chosen)[0].deletion_lock:
                     return self._drills.run(chosen, ports)
             if chosen is not None and selector:
                 raise IdentityMissing(
@@ -187,55 +177,66 @@ class SnapshotRunner:
                     "spec.snapshot, or repeat the command without --snapshot. To test a stored snapshot, "
                     "run the drill on a machine that has the private key.",
                 )
-        with self._lock_snapshots(term), self._drills.temporary_copy(ports) as copy:
-            snapshot = self._take_on_demand(term, origin, SnapshotHooks(keep_copy=copy.keep))
-            return self._drills.run(snapshot, ports, copy=copy.path)
+        with self._lock_snapshots(term), ExitStack() as cleanup:
+
+            def take(store: StoreScope) -> Callable[[], DrillOutcome]:
+                cleanup.close()  # discard the file of an attempt that failed in another store
+                ports = self._scope.tools_for(store.archive, term.cancellation)
+                copy = cleanup.enter_context(self._drills.temporary_copy(ports))
+                snapshot = self._take(store, term, origin, SnapshotHooks(keep_copy=copy.keep))
+                return partial(self._drills.run, snapshot, ports, copy=copy.path)
+
+            with self._counting_failure():
+                run_drill = self._with_failover(take)
+            return run_drill()
 
     def drill_if_due(self, schedule: CronSchedule, term: Term) -> None:
-        catalog = self._scope.read_catalog()
+        catalog = self._scope.read_combined_catalog()
         if not drill_is_due(catalog, schedule, now=self._scope.now()):
             return
         newest = catalog.newest_verified
-        ports = self._scope.tools(term.cancellation)
+        ports = self._scope.reading_tools(term.cancellation)
         if newest is None or not can_read_snapshot(ports, newest):
             self._is_drill_pending = True
         else:
-            with self._scope.deletion_lock:
+            with self._scope.stores_with(newest)[0].deletion_lock:
                 self._drills.run_scheduled(catalog, newest, ports)
-        self._scope.read_catalog()
+        self._scope.read_combined_catalog()
 
-    def _save_if_due(self, schedule: CronSchedule, term: Term) -> datetime:
+    def _save_if_due(self, store: StoreScope, schedule: CronSchedule, term: Term) -> datetime:
         """Take a snapshot if one is due and no other replica has priority. Return the time of the next check."""
         scope = self._scope
         now = self._scope.now()
-        catalog = scope.read_catalog()
-        run = next_run(schedule, newest_taken_at=self._last_taken_at(catalog), now=now)
+        pruner = self.pruners[store]
+        catalog = scope.read_catalog(store)
+        run = next_run(schedule, newest_taken_at=self._last_taken_at(self._schedule_catalog(store, catalog)), now=now)
         earliest = now
         if run.is_due(now):
             completed_slot = run.slot
-            next_check_at = self._claim_and_save(run, schedule, term)
+            next_check_at = self._claim_and_save(store, run, schedule, term)
             if next_check_at is not None:  # another replica has the slot, so check its outcome later
-                scope.update(
-                    next_start_at=next_check_at, guarantees=self.retry_if_store_full(term, scope.store.guarantees)
-                )
+                scope.update(next_start_at=next_check_at, guarantees=self._main_guarantees(store, term))
                 return next_check_at
-            catalog = self._run_retention(scope.read_catalog(), term)
+            catalog = scope.read_catalog(store)
+            pruner.prune(term)
             now = scope.now()
-            run = next_run(schedule, newest_taken_at=self._last_taken_at(catalog), now=now)
+            run = next_run(
+                schedule, newest_taken_at=self._last_taken_at(self._schedule_catalog(store, catalog)), now=now
+            )
             # The store's listing may not include the new snapshot yet.
             earliest = now + _LISTING_RETRY_DELAY if run.slot <= completed_slot else now
-        elif self._is_retention_pending:
-            self._run_retention(catalog, term)
+        elif pruner.is_pending:
+            pruner.prune(term)
         scope.update(
             next_start_at=run.start_at,
             failures=0,
             last_failure=None,
-            guarantees=self.retry_if_store_full(term, scope.store.guarantees),
+            guarantees=self._main_guarantees(store, term),
         )
         next_check_at = max(run.start_at, earliest)
-        return min(next_check_at, now + _RETENTION_RETRY_DELAY) if self._is_retention_pending else next_check_at
+        return min(next_check_at, now + _RETENTION_RETRY_DELAY) if pruner.is_pending else next_check_at
 
-    def _claim_and_save(self, run: DueRun, schedule: CronSchedule, term: Term) -> datetime | None:
+    def _claim_and_save(self, store: StoreScope, run: DueRun, schedule: CronSchedule, term: Term) -> datetime | None:
         """Claim a scheduled run and take its snapshot.
 
         Returns None on success. If another replica is responsible for the run, returns the time of the next schedule
@@ -243,17 +244,19 @@ class SnapshotRunner:
         """
         scope = self._scope
         now = self._scope.now()
-        arbiter = self._scope.arbiter
+        arbiter = store.arbiter
         if arbiter is None or term.mode is LeadershipMode.SOLE:
-            self._save(term)
+            self._save(store, term)
             return None
         life = min(scope.claim_life, schedule.longest_gap(now) / 2)
-        claim_at = self._earliest_claim_time(run, term, life, now)
+        claim_at = self._earliest_claim_time(store, run, term, life, now)
         if claim_at > now:
             return claim_at
-        entry = self.retry_if_store_full(term, lambda: arbiter.acquire(run.slot, term, lifetime=life), is_saving=True)
+        entry = self.pruners[store].retry_if_full(
+            term, lambda: arbiter.acquire(run.slot, term, lifetime=life), is_saving=True
+        )
         if isinstance(entry, ClaimedSlot):
-            return self._save_claimed(arbiter, entry, term)
+            return self._save_claimed(store, arbiter, entry, term)
         scope.context.events.emit(
             "slot.left_to_another" if isinstance(entry, BusySlot) else "slot.settled",
             cluster=scope.cluster,
@@ -264,15 +267,17 @@ class SnapshotRunner:
             return now + timedelta(seconds=entry.seconds)
         return schedule.start_of(schedule.next_after(now))
 
-    def _earliest_claim_time(self, run: DueRun, term: Term, life: timedelta, now: datetime) -> datetime:
+    def _earliest_claim_time(
+        self, store: StoreScope, run: DueRun, term: Term, life: timedelta, now: datetime
+    ) -> datetime:
         if term.mode is not LeadershipMode.SURVIVAL or term.was_last_leader:
             return now
         grace = life
-        if self._scope.store.guarantees().put_if_absent:
+        if store.archive.store.guarantees().put_if_absent:
             grace = min(_LAST_LEADER_HEAD_START, life)
         return max(run.start_at + grace, now + grace - timedelta(seconds=term.survived_seconds))
 
-    def _save_claimed(self, arbiter: SlotArbiter, entry: ClaimedSlot, term: Term) -> datetime | None:
+    def _save_claimed(self, store: StoreScope, arbiter: SlotArbiter, entry: ClaimedSlot, term: Term) -> datetime | None:
         rejections: list[Busy] = []
 
         def confirm(manifest: Manifest) -> None:
@@ -284,7 +289,7 @@ class SnapshotRunner:
 
         is_saved = False
         try:
-            self._save(term, confirm=confirm)
+            self._save(store, term, confirm=confirm)
             is_saved = True
         except Busy as error:
             if error not in rejections:
@@ -297,7 +302,12 @@ class SnapshotRunner:
         return None
 
     def _save(
-        self, term: Term, origin: SnapshotRunOrigin = _SCHEDULED, *, confirm: Callable[[Manifest], None] | None = None
+        self,
+        store: StoreScope,
+        term: Term,
+        origin: SnapshotRunOrigin = _SCHEDULED,
+        *,
+        confirm: Callable[[Manifest], None] | None = None,
     ) -> None:
         """Take a snapshot. If a drill is pending, run the drill on an unencrypted copy of the snapshot.
 
@@ -305,19 +315,19 @@ class SnapshotRunner:
         """
         hooks = SnapshotHooks(confirm=confirm)
         if not self._is_drill_pending:
-            self._take(term, origin, hooks)
+            self._take(store, term, origin, hooks)
             return
-        ports = self._scope.tools(term.cancellation)
+        ports = self._scope.tools_for(store.archive, term.cancellation)
         with self._drills.temporary_copy(ports) as copy:
-            snapshot = self._take(term, origin, replace(hooks, keep_copy=copy.keep))
+            snapshot = self._take(store, term, origin, replace(hooks, keep_copy=copy.keep))
             self._is_drill_pending = False
             with self._scope.job("drill"):
                 raise_if_not_recorded(self._drills.run(snapshot, ports, copy=copy.path))
 
-    def _take(self, term: Term, origin: SnapshotRunOrigin, hooks: SnapshotHooks) -> Snapshot:
+    def _take(self, store: StoreScope, term: Term, origin: SnapshotRunOrigin, hooks: SnapshotHooks) -> Snapshot:
         self._scope.target.require_own_snapshots()
         scope = self._scope
-        ports = self._scope.tools(term.overtaken)
+        ports = scope.tools_for(store.archive, term.overtaken)
         objects = SnapshotObjectCounter(scope, ports.context)
         request = TakeSnapshotRequest(
             reason=origin.reason,
@@ -327,22 +337,56 @@ class SnapshotRunner:
             fencing=term.fencing,
             platform=scope.target.platform,
         )
-        hooks = replace(hooks, inspect=objects.count, changes=scope.digests)
-        outcome = self.retry_if_store_full(
+        # The change log cannot be stored while the main store is unusable, so the manifest must not confirm the log.
+        hooks = replace(hooks, inspect=objects.count, changes=scope.digests if store is scope.main else None)
+        outcome = self.pruners[store].retry_if_full(
             term, lambda: take_snapshot(request, dependencies=ports, hooks=hooks), is_saving=True
         )
-        self._next_early_retention_at = -inf
+        self.pruners[store].on_snapshot_saved()
         objects.publish(outcome.snapshot, outcome.usage)
         scope.count("snapshot", result="unproven" if outcome.failed_verifications else "success")
         scope.metrics.observe("snapshot_duration_seconds", outcome.duration_seconds, **scope.labels)
         scope.count("snapshot_stored_bytes", outcome.snapshot.summary.stored_size_bytes)
         for phase in outcome.phases:
             scope.count("snapshot_phase_seconds", phase.seconds, phase=phase.name)
-        return outcome.snapshot
+        if not scope.has_copies:
+            return outcome.snapshot
+        self._record_destination(store, outcome.snapshot)
+        return replace(outcome.snapshot, locations=(SnapshotLocation(store.name),))
 
-    def _take_on_demand(self, term: Term, origin: SnapshotRunOrigin, hooks: SnapshotHooks = NO_HOOKS) -> Snapshot:
+    def _record_destination(self, store: StoreScope, snapshot: Snapshot) -> None:
+        scope = self._scope
+        scope.has_saved_backups = True
+        store.report_write_success("snapshot")
+        if store is scope.main:
+            self._failovers = 0
+            return
+        store.archive.emit("snapshot.failed_over", level="warning", snapshot_id=snapshot.summary.id)
+        scope.count("copy_failovers", store=store.name)
+        scope.try_read_catalog(store)
+        self._failovers += 1
+        if self._failovers % _FAILURES_BEFORE_STEP_DOWN == 0:
+            scope.leadership.step_down(scope.cluster)
+
+    def _is_store_fault(self, store: StoreScope, error: EtcdDrError) -> bool:
+        if isinstance(error, LocalStorageFull):
+            return self.pruners[store].is_store_full(error)
+        if isinstance(error, ForeignCluster):  # the data that the main store rejects must not enter a copy
+            return store is not self._scope.main
+        return isinstance(error, StoreError | ManifestInvalid)
+
+    def _main_guarantees(self, store: StoreScope, term: Term) -> StoreGuarantees | None:
+        if store is not self._scope.main:
+            return self._scope.state.guarantees
+        return self.pruners[store].retry_if_full(term, store.archive.store.guarantees)
+
+    def _run_before_retention(self, term: Term) -> SnapshotId | None:
+        return self.before_retention(term)
+
+    @contextmanager
+    def _counting_failure(self) -> Iterator[None]:
         try:
-            return self._take(term, origin, hooks)
+            yield
         except EtcdDrError as error:
             if not isinstance(error, Cancelled):
                 self._scope.count("snapshot", result="failure")
@@ -363,6 +407,14 @@ class SnapshotRunner:
             now = self._scope.now()
             run = next_run(schedule, newest_taken_at=self._last_taken_at(catalog), now=now)
             self._scope.update(next_start_at=run.start_at, failures=0, last_failure=None)
+
+    def _schedule_catalog(self, store: StoreScope, own: Catalog) -> Catalog:
+        """Return the snapshots that count toward the schedule.
+
+        Nothing is copied back to an empty main store until it has a snapshot of its own, so that snapshot is due now.
+        """
+        is_unclaimed = store is self._scope.main and store.marker is None
+        return own if is_unclaimed else self._scope.state.catalog or own
 
     def _last_taken_at(self, catalog: Catalog) -> datetime | None:
         """Return the time of the latest snapshot that counts toward the schedule.
@@ -392,97 +444,3 @@ class SnapshotRunner:
         if self._own_failures % _FAILURES_BEFORE_STEP_DOWN == 0:
             scope.leadership.step_down(scope.cluster)
         return next_check_at
-
-    def _run_retention(self, catalog: Catalog, term: Term) -> Catalog:
-        """Apply the retention policy and return the updated catalog.
-
-        If retention fails, the snapshot that was just taken still counts as successful.
-        """
-        scope = self._scope
-        protected_id = self.before_retention(term)
-        catalog = scope.state.catalog or catalog
-        with self._try_deletion_lock() as acquired:
-            if acquired:
-                self._apply_retention(catalog, term, protected_id=protected_id)
-        return scope.state.catalog or catalog
-
-    def _free_space(self, term: Term, *, is_saving: bool) -> tuple[RetentionOutcome | None, bool]:
-        """Free up space in the store by deleting incomplete uploads and expired snapshots.
-
-        Returns the retention outcome and whether any space was freed. If nothing was deleted, further calls are skipped
-        for about a minute, because the change log uploader retries every few seconds.
-        """
-        scope = self._scope
-        now = self._scope.context.clock.monotonic
-        if now() < self._next_cleanup_at:
-            return None, False
-        protected_id = self.before_retention(term)
-        with self._try_deletion_lock() as acquired:
-            if not acquired:
-                return None, False
-            outcome = None
-            is_freed = False
-            if is_saving:
-                with scope.job("sweep"):
-                    grace = min(scope.target.upload_grace, _FULL_STORE_UPLOAD_GRACE)
-                    context = scope.context.with_cancellation(term.cancellation)
-                    is_freed = bool(sweep_uploads(scope.archive.with_context(context), grace=grace).removed)
-            with suppress(StoreError):
-                outcome = self._apply_retention(
-                    scope.read_catalog(),
-                    term,
-                    protected_id=protected_id,
-                    is_full=is_saving and now() >= self._next_early_retention_at,
-                )
-        if outcome is not None and (outcome.removed or outcome.changes):
-            is_freed = True
-        if not is_freed:
-            self._next_cleanup_at = now() + _CLEANUP_RETRY_SECONDS
-        return outcome, is_freed
-
-    @contextmanager
-    def _try_deletion_lock(self) -> Iterator[bool]:
-        with try_lock(self._scope.deletion_lock, seconds=_DELETION_LOCK_TIMEOUT_SECONDS) as acquired:
-            self._is_retention_pending = not acquired
-            yield acquired
-
-    def _apply_retention(
-        self, catalog: Catalog, term: Term, *, protected_id: SnapshotId | None, is_full: bool = False
-    ) -> RetentionOutcome | None:
-        """Apply the retention policy, but keep the snapshot `protected_id` as if it were pinned.
-
-        Returns the outcome, or None if retention failed before producing a result.
-        """
-        scope = self._scope
-        outcome = None
-        if protected_id is not None:
-            catalog = catalog.with_pin(
-                protected_id, Pin(at=scope.now(), by=TAKEN_BY, reason="last snapshot before a mass deletion")
-            )
-        with scope.job("retention"):
-            outcome = apply_retention(
-                scope.archive.with_context(scope.context.with_cancellation(term.cancellation)),
-                catalog,
-                policy=scope.target.retention.policy,
-                changes=scope.target.changes,
-                is_full=is_full,
-            )
-            scope.count("retention", len(outcome.removed), result="removed")
-            scope.count("retention", len(outcome.locked), result="refused")
-            if outcome.removed or outcome.changes:
-                scope.read_catalog()
-            if outcome.failure is not None:
-                raise outcome.failure
-        return outcome
-
-    def _is_store_full(self, error: EtcdDrError) -> bool:
-        """Return whether an out-of-space error means that the store is full.
-
-        For a directory store, failures to write temporary files on the same file system also count.
-        """
-        section = self._scope.target.require_store().directory
-        if isinstance(error, StoreFull) or section is None:
-            return isinstance(error, StoreFull)
-        with suppress(OSError):
-            return Path(error.subject).stat().st_dev == section.path.stat().st_dev
-        return False

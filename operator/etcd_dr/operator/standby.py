@@ -32,7 +32,7 @@ class StatusExchange:
             self._board.update(cluster, leader_recording=None)
         status = LeaderStatus(
             store_digest=state.store_digest,
-            can_read_store=state.store_failure is None,
+            can_read_store=state.catalog_failure is None,
             next_start_at=state.next_start_at,
             failures=state.failures,
             last_failure=state.last_failure,
@@ -75,9 +75,9 @@ class StatusExchange:
         """
         previous = self._previous.get(state.cluster, LeaderStatus())
         if not status.can_read_store:
-            return previous.can_read_store and state.store_failure is None
+            return previous.can_read_store and state.catalog_failure is None
         if not status.store_digest:
             return False
-        if state.store_failure is not None:
+        if state.catalog_failure is not None:
             return self._clock.monotonic() - self._refreshed_at.get(state.cluster, -inf) >= _RETRY_SECONDS
         return status.store_digest not in (state.store_digest, previous.store_digest)

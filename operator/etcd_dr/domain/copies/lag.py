@@ -85,10 +85,10 @@ def measure_copy_lag(
             if _is_newer(snapshot, newest) and snapshot.summary.id not in store.expired_ids:
                 missed_at.append(snapshot.finished_at)  # noqa: PERF401 - clearer than a nested comprehension
     if missed_at or store.catalog is None:
-        if newest is not None and interval is not None:
-            missed_at.append(newest.finished_at + interval)
-        elif newest is None and (interval is not None or store.catalog is None):
+        if store.catalog is None:
             missed_at.append(monitored_since or now)
+        elif interval is not None:
+            missed_at.append((newest.finished_at if newest is not None else monitored_since or now) + interval)
         lags.append(max(now - min(missed_at), _MIN_LAG))
     return max(lags)
 

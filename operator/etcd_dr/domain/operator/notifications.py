@@ -39,6 +39,7 @@ _RUNBOOK_PAGES = {
     "alarm.corrupt": "divergence",
     "certificate": "certificates",
     "changes": "changes",
+    "copy": "copies",
     "data.mass_deletion": "mass-deletion",
     "db": "space",
     "drill": "drills",

@@ -405,7 +405,7 @@ def build_snapshot_result(snapshot: Snapshot, *, store: str, catalog: Catalog | 
         revision=snapshot.summary.revision,
         size_bytes=snapshot.summary.database_bytes,
         stored_bytes=snapshot.stored_bytes,
-        store=store,
+        store=next((location.store for location in snapshot.locations if not location.damage), store),
         proven=_verification_label(snapshot),
         is_pinned=snapshot.is_pinned,
         proofs=tuple(

@@ -104,6 +104,30 @@ COUNTERS = (
         "cluster store",
         "Total bytes that this process has freed by defragmentation, across all members.",
     ),
+    CounterRow(
+        sections.COPIES,
+        "copy_objects",
+        "cluster store kind",
+        "Number of items that this process has copied to the store, by kind: `snapshot` or `segment`.",
+        values=("snapshot", "segment"),
+    ),
+    CounterRow(
+        sections.COPIES, "copy_bytes", "cluster store", "Total bytes that this process has copied to the store."
+    ),
+    CounterRow(sections.COPIES, "copy_failures", "cluster store", "Number of failed attempts to copy to the store."),
+    CounterRow(
+        sections.COPIES,
+        "copy_repairs",
+        "cluster store result",
+        "Number of attempts to replace a damaged object in the store, by result: `repaired` or `failed`.",
+        values=("repaired", "failed"),
+    ),
+    CounterRow(
+        sections.COPIES,
+        "copy_failovers",
+        "cluster store",
+        "Number of snapshots that were saved directly to this store because the main store was unusable.",
+    ),
     # The label is named "task" because Prometheus uses "job" for the scrape target.
     CounterRow(
         sections.JOBS,

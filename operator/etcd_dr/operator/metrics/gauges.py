@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar
 
 from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.health.report import HealthReport, MemberHealth
 from etcd_dr.domain.members.observation import Certificate
@@ -168,8 +169,20 @@ def _recoveries(scrape: Scrape) -> Iterator[Labeled[MonitoredRecovery]]:
     """
     for state in scrape.states:
         recovery = state.recovery.value
-        if recovery is not None and state.store_failure is None:
+        if recovery is not None and state.catalog_failure is None:
             yield (state.cluster, recovery.recovery_id), recovery
+
+
+def _store_conditions(scrape: Scrape) -> Iterator[Labeled[StoreCondition]]:
+    for state in scrape.states:
+        for store in state.stores:
+            yield (state.cluster, store.name), store
+
+
+def _copy_lags(scrape: Scrape) -> Iterator[Labeled[timedelta]]:
+    for state in scrape.states:
+        for store in state.stores:
+            yield (state.cluster, store.name), state.copy_lag(store, scrape.now)
 
 
 def _last_defragmentations(scrape: Scrape) -> Iterator[Labeled[Defragmentation]]:
@@ -262,8 +275,9 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         _per_store(lambda state, _: state),
         GaugeRow(
             "store_probe_success",
-            lambda state: state.store_failure is None if state.store_read_attempted else None,
-            "Whether the last read of the store succeeded (1) or failed (0).",
+            lambda state: state.is_main_store_usable if state.store_read_attempted else None,
+            "Whether the last read of the store succeeded (1) or failed (0). If the cluster has copies, the value is "
+            "also 0 while the main store rejects snapshots.",
         ),
         GaugeRow(
             "store_put_if_absent",
@@ -280,6 +294,32 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
             lambda state: state.terms.drill_max_age,
             "Maximum allowed age of the last successful drill. Set by `drill.max_age`, and defaults to twice the "
             "`drill.cron` interval. Absent if neither is set.",
+        ),
+    ),
+    GaugeTable[timedelta](
+        sections.COPIES,
+        "cluster store",
+        _copy_lags,
+        GaugeRow(
+            "copy_lag_seconds",
+            lambda lag: lag,
+            "How long the store has lacked the newest snapshots or change log segments of the other stores, or 0 if "
+            "it has caught up. A store that has never been read counts as empty.",
+        ),
+    ),
+    GaugeTable[StoreCondition](
+        sections.COPIES,
+        "cluster store",
+        _store_conditions,
+        GaugeRow(
+            "copy_failing",
+            lambda store: store.failure is not None,
+            "Whether the last attempt to read the store or to write a backup to it failed (1) or not (0).",
+        ),
+        GaugeRow(
+            "copy_damaged_objects",
+            lambda store: len(store.damaged) if store.catalog is not None else None,
+            "Number of damaged snapshots, records and segments in the store, even if another store has a good copy.",
         ),
     ),
     GaugeTable[_CatalogStatistics](

@@ -13,6 +13,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from etcd_dr import __version__
+from etcd_dr.operator.metrics import sections
 from etcd_dr.operator.metrics.counters import COUNTERS, CounterRow
 from etcd_dr.operator.metrics.gauges import GAUGES, GaugeValue, Labeled, SampleValue, Scrape
 from etcd_dr.operator.status import StatusBoard
@@ -35,16 +36,16 @@ class Counters:
                 f"etcd_dr_{row.name}", _strip_markdown(row.text), labels, registry=registry, **options
             )
 
-    def initialize(self, **labels: str) -> None:
+    def initialize(self, *, for_copies: bool = False, **labels: str) -> None:
         """Initialize all series that have exactly the given labels to 0.
 
         If a series first appeared with the value 1, the Prometheus function `increase()` would miss that first
-        increment.
+        increment. `for_copies` selects the metrics that exist only for clusters that have copies.
         """
         for row in self._rows:
             names = row.labels.split()
             last_name = names.pop() if row.values else ""
-            if set(names) != labels.keys():
+            if set(names) != labels.keys() or (row.section == sections.COPIES) != for_copies:
                 continue
             if row.values:
                 for value in row.values:
@@ -74,6 +75,8 @@ class OperatorMetrics(Counters, Collector):
         super().__init__(self.registry, COUNTERS)
         for state in board.all():
             self.initialize(cluster=state.cluster, store=state.store)
+            for store in state.stores:
+                self.initialize(for_copies=True, cluster=state.cluster, store=store.name)
         Info("etcd_dr_build", "Version of etcd-dr.", registry=self.registry).info({"version": __version__})
         self.registry.register(self)
 

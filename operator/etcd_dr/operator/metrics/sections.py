@@ -9,6 +9,7 @@ REPLICAS = "Replicas"
 REQUESTS = "Custom resources"
 STORE = "Stored snapshots"
 CHANGES = "Change log"
+COPIES = "Copies"
 READINESS = "Readiness"
 OBJECTIVES = "Objectives"
 MASS_DELETION = "Mass-deletion detection"
@@ -28,6 +29,11 @@ SECTIONS: Mapping[str, str] = {
         "These metrics exist only if [continuous recording](how-to/record-changes.md) is enabled or the "
         "store still contains a "
         "change log."
+    ),
+    COPIES: (
+        "These metrics exist only for clusters that have [copies](how-to/copy-to-a-second-store.md), and have one "
+        "series for each store, including the main store. The gauges in the other sections are labeled with the main "
+        "store, but describe the snapshots in all readable stores."
     ),
     READINESS: (
         "These metrics are evaluated at each scrape. The values of the `code` label are explained in "

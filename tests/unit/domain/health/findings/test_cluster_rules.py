@@ -305,9 +305,9 @@ def test_store_is_judged_where_no_member_is_configured(name: str) -> None:
 
 
 def test_every_code_has_a_case() -> None:
-    """Those on a StatefulSet have theirs in test_pod_rules.py."""
+    """The other codes are tested in test_pod_rules.py and scenarios/test_operator_copies.py."""
     assert set(map(_code, CASES)) == {
-        c for c in finding_codes(ClusterCheck) if not c.startswith(("statefulset.", "pod."))
+        c for c in finding_codes(ClusterCheck) if not c.startswith(("statefulset.", "pod.", "copy."))
     }
 
 
