@@ -355,6 +355,18 @@ def test_backlog_can_be_interrupted_after_the_newest_snapshot(main, offsite):
     assert (outcome.copied, outcome.pending) == ([str(new.id)], [str(old.id)])
 
 
+def test_snapshot_pruned_while_it_waits_in_a_backlog_is_not_reported_as_vanished(main, offsite):
+    main.save()
+    main.save()
+    destination = CopyDestination(offsite.archive)
+    copy_snapshots([main.archive], destination, should_stop=lambda: True)
+    main.prune(keep_last=1)
+
+    copy_snapshots([main.archive], destination)
+
+    assert offsite.contents == main.contents
+
+
 def test_only_trusted_snapshots_are_copied_back(main, offsite):
     first = main.save()
     offsite.copy_from(main)

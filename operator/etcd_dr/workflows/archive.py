@@ -85,6 +85,8 @@ class RecordCache:
         """The manifest digest and signing key of each trusted snapshot, by snapshot ID."""
         self.removed: set[str] = set()
         """The IDs of the snapshots that have a signed removal record."""
+        self.not_copied_yet: set[str] = set()
+        """The IDs of snapshots that a copied manifest refers to, but that this store has never held."""
         self.index = IndexState()
         self.has_changed_snapshots = False
         """Whether this process has written a snapshot record or a removal record."""

@@ -20,6 +20,7 @@ from etcd_dr.workflows.copies.inventory import StoreInventory
 from etcd_dr.workflows.copies.objects import (
     SourceFailed,
     from_any_source,
+    may_hold,
     path_of,
     put_verified,
     replace_verified,
@@ -46,12 +47,23 @@ class ChainKeeper:
 
     def copy_removals_before(self, snapshot: Snapshot) -> None:
         """Copy the removal records of the snapshot's predecessors that no longer exist in any store."""
-        for name in _predecessor_ids([snapshot]) - self.expected_ids:
-            snapshot_id = parse_folder_name(name)
-            if snapshot_id is not None and not any(
-                name in store.folders for store in (self._destination, *self._sources)
-            ):
-                _copy_removal([source.archive for source in self._sources], self._archive, snapshot_id, self._outcome)
+        names = _predecessor_ids([snapshot]) - self.expected_ids - self._destination.folders.keys()
+        self._archive.cache.not_copied_yet |= names
+        self._copy_removals(names)
+
+    def copy_late_removals(self, held_ids: Collection[str]) -> None:
+        """Copy the removal records of predecessors that the sources deleted while they were waiting to be copied."""
+        waiting = self._archive.cache.not_copied_yet
+        waiting.difference_update(held_ids)
+        self._copy_removals(waiting)
+
+    def _copy_removals(self, names: Iterable[str]) -> None:
+        sources = [source.archive for source in self._sources]
+        for snapshot_id in filter(None, map(parse_folder_name, sorted(names))):
+            holders = (source.archive for source in self._sources if str(snapshot_id) in source.folders)
+            if not any(may_hold(holder, snapshot_id, self._outcome) for holder in holders):
+                _copy_removal(sources, self._archive, snapshot_id, self._outcome)
+                self._archive.cache.not_copied_yet.discard(str(snapshot_id))
 
     def record_skipped(self, skipped: Mapping[str, Snapshot], *, copied: Iterable[Snapshot]) -> None:
         """Write removal records for the referenced snapshots that the destination's retention policy does not keep."""
@@ -63,6 +75,7 @@ class ChainKeeper:
                 reason="not copied, because this store's retention policy does not keep the snapshot",
             )
             write_removal_record(self._archive, removal, is_last_try=True)
+            self._archive.cache.not_copied_yet.discard(name)
 
     def copy_newest(self, held_ids: Collection[str]) -> None:
         """Copy `newest.json` if it is more recent in a source, and the destination has the snapshots that it lists."""

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import (
     Cancelled,
@@ -112,6 +113,14 @@ def from_any_source(
                 outcome.source_errors[name_of(source)] = failure.error
     errors.sort(key=lambda error: isinstance(error, ObjectMissing))  # Any other cause is more informative.
     raise SourceFailed(errors[0] if errors else no_good_copy_error("no other store has an intact copy"))
+
+
+def may_hold(source: Archive, snapshot_id: SnapshotId, outcome: CopyOutcome) -> bool:
+    """Return whether a source still has a snapshot's manifest. The result is True if the source cannot be queried."""
+    if name_of(source) not in outcome.source_errors:
+        with suppress(StoreError):
+            return source.size_of(source.layout.manifest(snapshot_id)) is not None
+    return True
 
 
 def no_good_copy_error(message: str, *, subject: str = "") -> SnapshotDamaged:

@@ -32,9 +32,9 @@ from etcd_dr.workflows.copies.folder import FolderCopier, has_newer_pin, lacks_a
 from etcd_dr.workflows.copies.inventory import HeldSnapshot, StoreInventory
 from etcd_dr.workflows.copies.objects import (
     SourceFailed,
+    may_hold,
     name_of,
     no_good_copy_error,
-    reading_source,
     reporting_problems,
 )
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome, CopyProblem
@@ -153,7 +153,9 @@ class _SnapshotCopyRun:
         with reporting_problems(self._archive, "newest.json", outcome):
             if len(outcome.copied) == len(wanted):  # Otherwise, the policy may still need a skipped snapshot.
                 chain.record_skipped(self._skipped, copied=wanted)
-            chain.copy_newest({*self._current.snapshots, *outcome.copied})
+            held_ids = {*self._current.snapshots, *outcome.copied}
+            chain.copy_late_removals(held_ids)
+            chain.copy_newest(held_ids)
 
     def _is_selected(self, name: str) -> bool:
         return self._only is None or name in self._only
@@ -219,7 +221,9 @@ class _SnapshotCopyRun:
         try:
             copier.copy(before_manifest=lambda: chain.copy_removals_before(snapshot))
         except SourceFailed as failure:
-            if isinstance(failure.error, ObjectMissing) and not any(map(_still_exists, offers)):
+            if isinstance(failure.error, ObjectMissing) and not any(
+                may_hold(offer.archive, snapshot.id, self._outcome) for offer in offers
+            ):
                 return  # The source pruned the snapshot during this run.
             raise
         if name in self._removed_ids:
@@ -232,8 +236,3 @@ class _SnapshotCopyRun:
             bytes=snapshot.stored_bytes,
             duration_seconds=round(clock.monotonic() - started_at, 3),
         )
-
-
-def _still_exists(held: HeldSnapshot) -> bool:
-    with reading_source():
-        return held.archive.size_of(held.archive.layout.manifest(held.snapshot.id)) is not None
