@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
+from etcd_dr.domain.copies.foreign import foreign_store_error
 from etcd_dr.errors import EtcdDrError, JournalDamaged, LocalStorageFull, ManifestInvalid, StoreError
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.fallback import call_store, read_all_stores
@@ -34,6 +35,9 @@ def write_to_each_store(
     for result in read_all_stores(archive, lambda _: None, description="the cluster's IDs"):
         if result.error is not None:
             failures.append((result.archive, result.error))
+            continue
+        if result.archive.availability.is_foreign:
+            failures.append((result.archive, foreign_store_error(result.archive.name, main_store=archive.name)))
             continue
         try:
             yield call_store(result.archive, write)

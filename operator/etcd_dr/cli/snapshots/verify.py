@@ -26,7 +26,6 @@ from etcd_dr.cli.snapshots.verify_output import (
     verification_page,
     verification_status,
 )
-from etcd_dr.cli.snapshots.verify_output import verification_rows as verification_rows  # noqa: PLC0414
 from etcd_dr.cli.snapshots.verify_stores import report_stores, toolset_for_store, verify_stores
 from etcd_dr.commands import SnapshotVerifyCommand
 from etcd_dr.documents.snapshots import UnreadableEntryDocument

@@ -172,6 +172,9 @@ def assess_cluster(
     in_progress = wait_for_lock()
     catalog = wait_for_catalog()
     log = wait_for_log()
+    if archive is not None and any(store.availability.is_foreign for store in archive.copies):
+        # Only the catalog reveals some stores of other clusters, so the first result may include their change logs.
+        log = query_store("own change log", read_change_log)()
     if catalog.value is not None:
         catalog = replace(catalog, value=apply_trust(catalog.value))
 
