@@ -381,6 +381,10 @@ class CopySection(Section):
     retention: RetentionSection | None = None
     """Retention policy for this store. Defaults to the cluster's policy. If set, it replaces that policy entirely."""
 
+    @property
+    def name(self) -> str:
+        return self.store
+
 
 class HealthSection(Section):
     """Health checks for the operator and `etcd-dr health`."""

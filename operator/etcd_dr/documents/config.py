@@ -7,6 +7,12 @@ from typing import Any
 from pydantic import ConfigDict, Field
 
 from etcd_dr.documents.base import JsonDocument, Timestamp
+from etcd_dr.documents.copy_commands import only_with_copies
+
+
+class ConfiguredCopyDocument(JsonDocument):
+    store: str
+    retention: str
 
 
 class ConfiguredClusterDocument(JsonDocument):
@@ -19,6 +25,7 @@ class ConfiguredClusterDocument(JsonDocument):
     changes: str
     encryption: str
     warnings: list[str]
+    copies: tuple[ConfiguredCopyDocument, ...] = only_with_copies()
 
 
 class TrustCheckDocument(JsonDocument):

@@ -123,10 +123,9 @@ def _describe_mismatch(instance: Snapshot, reference: Snapshot) -> str:
 def _read_back_result(instance: Snapshot) -> VerificationResult | None:
     """Return the result of checking the stored bytes. A drill of a single store can also have found them damaged."""
     drill = instance.newest_results.get(VerificationLevel.RESTORABLE)
-    if drill is not None and drill.result is VerificationResult.FAILED:
-        findings = instance.newest_verifications[VerificationLevel.RESTORABLE].findings
-        if any(finding.startswith("drill.stored:") for finding in findings):
-            return VerificationResult.FAILED
+    has_failed_drill = drill is not None and drill.result is VerificationResult.FAILED
+    if has_failed_drill and instance.newest_verifications[VerificationLevel.RESTORABLE].describes_one_store:
+        return VerificationResult.FAILED
     stored = instance.newest_results.get(VerificationLevel.STORED)
     return stored.result if stored is not None else None
 

@@ -13,8 +13,7 @@ from functools import cached_property
 
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog
-from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 
 MAX_COPY_LAG = timedelta(minutes=30)
@@ -57,7 +56,7 @@ class StoreCondition:
         names = set(self.unrepaired)
         if self.catalog is not None:
             names.update(entry.name for entry in self.catalog.unreadable)
-            names.update(snapshot.summary.id for snapshot in self.catalog.snapshots if _has_damaged_bytes(snapshot))
+            names.update(snapshot.summary.id for snapshot in self.catalog.snapshots if snapshot.has_damaged_bytes)
         return tuple(sorted(names))
 
 
@@ -114,9 +113,3 @@ def _usable_snapshots(store: StoreCondition, now: datetime) -> list[Snapshot]:
     return [
         snapshot for snapshot in snapshots if not snapshot.is_damaged and not is_in_future(snapshot.taken_at, now=now)
     ]
-
-
-def _has_damaged_bytes(snapshot: Snapshot) -> bool:
-    stored = snapshot.newest_results.get(VerificationLevel.STORED)
-    has_failed = stored is not None and stored.result is VerificationResult.FAILED
-    return has_failed or snapshot.data is not DataPresence.PRESENT

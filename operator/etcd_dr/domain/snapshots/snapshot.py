@@ -226,6 +226,17 @@ class Snapshot:
     def is_damaged(self) -> bool:
         return bool(self.damage)
 
+    @property
+    def has_damaged_bytes(self) -> bool:
+        """Whether the data in the store is missing or has changed, in which case another store can repair it."""
+        stored = self.newest_results.get(VerificationLevel.STORED)
+        return self.data is not DataPresence.PRESENT or any(
+            result.result is VerificationResult.FAILED
+            and (stored is None or result.at >= stored.at)
+            and self.newest_verifications[level].describes_one_store
+            for level, result in self.newest_results.items()
+        )
+
     @cached_property
     def damage(self) -> str:
         if self.is_data_missing and (external := self.summary.external_file) is not None:

@@ -148,6 +148,12 @@ class Verification(StoredRecord):
     def passed(self) -> bool:
         return self.result is VerificationResult.PASSED
 
+    @property
+    def describes_one_store(self) -> bool:
+        """Whether the result is about the bytes in one store, rather than about the snapshot's content."""
+        is_failed_download = any(finding.startswith("drill.stored:") for finding in self.findings)
+        return self.level is VerificationLevel.STORED or is_failed_download
+
     def matches(self, manifest: Manifest) -> bool:
         digests = ((self.plain_digest, manifest.plain_digest), (self.stored_digest, manifest.stored_digest))
         return all(digest is None or digest == expected for digest, expected in digests)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from etcd_dr.domain.layout import (
     ATTESTATION_NAME,
@@ -22,6 +23,7 @@ from etcd_dr.domain.records import Record, canonical_json
 from etcd_dr.domain.snapshots.catalog import Attestation
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel, VerificationResult
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, ObjectMissing, SnapshotNotVouched
 from etcd_dr.workflows.archive import Archive, LoadedRecord
@@ -99,9 +101,9 @@ class FolderCopier:
     def repair(self, present: HeldSnapshot, *, checks_data: bool) -> None:
         """Read the snapshot's objects in the destination, and replace the damaged and missing ones."""
         with reporting_problems(self._archive, self._folder + DATA_NAME, self._outcome):
-            if (checks_data or present.has_damaged_data) and self._ensure_data():
+            if (checks_data or present.snapshot.has_damaged_bytes) and self._ensure_data():
                 self._report_repair(DATA_NAME)
-            if present.has_damaged_data:
+            if present.snapshot.has_damaged_bytes:
                 self._record_intact_data(present)
         with reporting_problems(self._archive, self._folder + COMPANIONS_NAME, self._outcome):
             if self._ensure_companions():
@@ -138,7 +140,7 @@ class FolderCopier:
                     record_verifications(source, manifest.snapshot_id, [self._to_verification(check)])
                 raise
 
-        sources = [source.archive for source in self._sources if not source.has_damaged_data]
+        sources = [source.archive for source in self._sources if not source.snapshot.has_damaged_bytes]
         return self._ensure(expected, sources, copy_from)
 
     def _ensure_companions(self) -> bool:
@@ -160,9 +162,8 @@ class FolderCopier:
         return True
 
     def _record_intact_data(self, present: HeldSnapshot) -> None:
-        """Supersede the destination's failed `stored` result, if it has one."""
-        stored = present.snapshot.newest_results.get(VerificationLevel.STORED)
-        if stored is not None and stored.passed:
+        """Supersede the result that reported the damage, if there is one."""
+        if not replace(present.snapshot, data=DataPresence.PRESENT).has_damaged_bytes:
             return
         signatures = self._archive.store.signatures
         if signatures.are_required and present.is_trusted and not signatures.public_key:
@@ -202,9 +203,7 @@ class FolderCopier:
         result = loaded.record
         if result.result is not VerificationResult.FAILED:
             return True
-        if result.level is VerificationLevel.STORED or any(
-            finding.startswith("drill.stored:") for finding in result.findings
-        ):
+        if result.describes_one_store:
             return False
         return loaded.signature.is_acceptable or not self._requires_trust
 

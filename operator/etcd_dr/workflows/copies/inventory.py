@@ -6,8 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
-from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.folders import SnapshotFolder
@@ -29,13 +28,6 @@ class HeldSnapshot:
     def names(self) -> set[str]:
         """The names of the snapshot's objects, relative to its folder."""
         return {entry.key[self.folder.prefix_length :] for entry in self.folder.objects}
-
-    @property
-    def has_damaged_data(self) -> bool:
-        """Whether the data in this store is known to differ from the bytes that were originally written."""
-        stored = self.snapshot.newest_results.get(VerificationLevel.STORED)
-        has_failed = stored is not None and stored.result is VerificationResult.FAILED
-        return has_failed or self.snapshot.data is not DataPresence.PRESENT
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,7 +52,7 @@ def repair_changes(sources: Sequence[Archive], archive: Archive, segments: Itera
 
 def best_first(instances: Iterable[HeldSnapshot]) -> list[HeldSnapshot]:
     """Sort the instances of a snapshot so that trusted and undamaged instances come first."""
-    return sorted(instances, key=lambda held: (not held.is_trusted, held.has_damaged_data))
+    return sorted(instances, key=lambda held: (not held.is_trusted, held.snapshot.has_damaged_bytes))
 
 
 def needs_repair(present: HeldSnapshot | None, offers: Sequence[HeldSnapshot]) -> bool:
@@ -62,8 +62,8 @@ def needs_repair(present: HeldSnapshot | None, offers: Sequence[HeldSnapshot]) -
     """
     if present is None or _has_broken_signature(present, offers):
         return True
-    if present.has_damaged_data:
-        return any(not offer.has_damaged_data for offer in offers)
+    if present.snapshot.has_damaged_bytes:
+        return any(not offer.snapshot.has_damaged_bytes for offer in offers)
     if any(level not in present.snapshot.newest_results for level in _REQUIRED_LEVELS):
         return any(offer.snapshot.was_verified for offer in offers)
     return not _has_companions(present) and any(map(_has_companions, offers))

@@ -118,7 +118,7 @@ class _SnapshotCopyRun:
         candidates = []
         for name in sorted(missing_ids - expired_ids):
             offers = self._offers.get(name, [])
-            if any(not offer.has_damaged_data for offer in offers):
+            if any(not offer.snapshot.has_damaged_bytes for offer in offers):
                 candidates.append(self._with_any_pin(offers[0].snapshot))
             else:
                 self._report_unusable(name, offers)
