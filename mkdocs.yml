@@ -89,6 +89,9 @@ nav:
           - how-to/migrate-from-talos-backup.md
       - Storage:
           - how-to/configure-a-store.md
+          - how-to/use-azure-blob-storage.md
+          - how-to/use-google-cloud-storage.md
+          - how-to/copy-to-a-second-store.md
           - how-to/use-object-lock.md
           - how-to/undelete-snapshots.md
           - how-to/move-to-another-bucket.md
@@ -131,6 +134,7 @@ nav:
       - runbooks/contents.md
       - runbooks/snapshots.md
       - runbooks/store.md
+      - runbooks/copies.md
       - runbooks/signatures.md
       - runbooks/changes.md
       - runbooks/drills.md
@@ -150,6 +154,7 @@ nav:
       - concepts/etcd-in-pods.md
       - concepts/security-model.md
       - concepts/retention-rules.md
+      - concepts/multiple-stores.md
       - concepts/cluster-identity.md
       - concepts/health-checks.md
       - concepts/recovery-readiness.md

@@ -121,6 +121,13 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "moment.at": "the time of the last applied change",
         "raised_by": "the revision bump that `--raised` applied to the file",
     },
+    "snapshot copy": {
+        "destination.copied": "the IDs of the copied snapshots, or of the snapshots that a dry run would copy",
+        "destination.not_retained": "the number of snapshots that the destination has deleted or would not keep",
+        "destination.repaired": "the damaged or missing objects that were replaced",
+        "destination.problems": "the items that could not be copied",
+        "destination.error": "the error that stopped the copy, or null",
+    },
     "snapshot pin": {"pin": "the pin as it is [stored](stored-records.md)"},
     "snapshot delete": {
         "moments_lost": (

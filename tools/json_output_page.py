@@ -45,12 +45,32 @@ In the examples, lists and maps have one entry, and `…` marks omitted text. A 
 `"<snapshot>"`, refers to an object at the end of this page. `"...": "<snapshot>"` stands for all keys of that object.
 """
 
+_KEYS_FOR_COPIES = """\
+## Keys for multiple stores
+
+The following keys are present only if the cluster has [copies](../concepts/multiple-stores.md). Unless noted, each key is
+a list with one entry for each store. An `error` is null, or has the keys `code`, `message` and `next_step`.
+
+| Output | Key | Contents of each entry |
+| --- | --- | --- |
+| `<snapshot>` | `locations` | `store`, and `damage`, which is null for a good copy. Only the stores that hold the snapshot are listed. |
+| `snapshot list` | `stores` | `name` and `url`. `error_code` and `reason` are null unless the store could not be read. |
+| `snapshot save`, `snapshot import`, `snapshot sign` | `stores` | The same keys as `destination` in [`snapshot copy`](#snapshot-copy). |
+| `snapshot pin`, `snapshot unpin` | `stores` | `store`, `result` and `error`. |
+| `snapshot delete` | `other_stores` | `store`, `error`, and `result`, which is `present`, `damaged`, `absent` or `unknown`. |
+| `snapshot prune` | `stores` | `store`, `decisions`, `uploads`, `changes`, `unreadable`, `freed_bytes`, `remaining_copies` and `error`. |
+| `snapshot verify` | `stores` | `store`, `verified`, `absent`, `unreadable`, `problems`, `repaired` and `error`. The top-level `verified` has the worst result of any store. |
+| `config check` | `clusters.copies` | `store` and `retention`. |
+| `kit create` | `stores` | `name`, `url`, and the required `credentials` and `files`. |
+| `readiness` | `redundancy` | One object that describes the newest verified snapshot. `present`, `unknown` and `total` count stores. Each entry in `stores` has `name`, `url`, and `snapshot`, which is `present`, `missing`, `damaged` or `unknown`. |
+"""
+
 
 def render_page() -> str:
     outputs = json.loads(RECORDED_OUTPUT.read_text("utf-8"))
     commands = [name for name in outputs if not name.startswith("<")]
     objects = [name for name in outputs if name.startswith("<")]
-    parts = [_INTRODUCTION, *(_section(f"## {name}", name, outputs[name]) for name in commands)]
+    parts = [_INTRODUCTION, *(_section(f"## {name}", name, outputs[name]) for name in commands), _KEYS_FOR_COPIES]
     parts += ["## Common objects\n", *(_section(f"### {name.strip('<>')}", name, outputs[name]) for name in objects)]
     return "\n".join([*parts, "### evidence of a finding\n", "| Code | Keys |", "| --- | --- |", *_evidence_rows(), ""])
 
