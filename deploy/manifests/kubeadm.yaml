@@ -1031,8 +1031,9 @@ spec:
         -
           alert: EtcdDRStoreUnreachable
           annotations:
-            description: At least one etcd-dr replica cannot read store {{ $labels.store }}.
-              That replica cannot upload or verify snapshots of cluster {{ $labels.cluster }}.
+            description: At least one etcd-dr replica cannot use store {{ $labels.store }}.
+              That replica cannot upload or verify snapshots of cluster {{ $labels.cluster }}
+              in this store.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable.
@@ -1043,9 +1044,9 @@ spec:
         -
           alert: EtcdDRStoreUnreachableCritical
           annotations:
-            description: No etcd-dr replica can read store {{ $labels.store }}. New snapshots
-              of cluster {{ $labels.cluster }} cannot be uploaded, and existing snapshots cannot
-              be downloaded for a recovery.
+            description: No etcd-dr replica can use store {{ $labels.store }}. Unless cluster
+              {{ $labels.cluster }} has a working copy, new snapshots cannot be uploaded, and
+              existing snapshots cannot be downloaded for a recovery.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable from all replicas.
@@ -1065,6 +1066,45 @@ spec:
           expr: sum by (cluster, store) (increase(etcd_dr_retention_total{result="refused"}[1d]))
             > 0
           for: 1d
+          labels:
+            severity: warning
+        -
+          alert: EtcdDRCopyLagging
+          annotations:
+            description: Store {{ $labels.store }} is {{ $value | humanizeDuration }} behind
+              the other stores of cluster {{ $labels.cluster }}. A recovery from this store
+              alone would lose more data than usual.
+            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
+            summary: Store {{ $labels.store }} lacks recent backups of etcd cluster {{ $labels.cluster
+              }}.
+          expr: min by (cluster, store) (etcd_dr_copy_lag_seconds) > 1800
+          for: 10m
+          labels:
+            severity: warning
+        -
+          alert: EtcdDRCopyFailing
+          annotations:
+            description: The operator cannot read store {{ $labels.store }}, or cannot copy
+              a backup of cluster {{ $labels.cluster }} to it. For the cause, run `etcd-dr snapshot
+              copy --to {{ $labels.store }}`.
+            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
+            summary: Backups of etcd cluster {{ $labels.cluster }} cannot be copied to store
+              {{ $labels.store }}.
+          expr: max by (cluster, store) (etcd_dr_copy_failing) == 1 unless on (cluster, store)
+            min by (cluster, store) (etcd_dr_store_probe_success) == 0
+          for: 30m
+          labels:
+            severity: warning
+        -
+          alert: EtcdDRCopyDamaged
+          annotations:
+            description: Store {{ $labels.store }} contains damaged objects of cluster {{ $labels.cluster
+              }} ({{ $value }} in total) that could not be repaired from another store.
+            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
+            summary: Store {{ $labels.store }} has damaged backups of etcd cluster {{ $labels.cluster
+              }}.
+          expr: max by (cluster, store) (etcd_dr_copy_damaged_objects) > 0
+          for: 30m
           labels:
             severity: warning
     - name: etcd-dr.changes
