@@ -30,6 +30,7 @@ from etcd_dr.workflows.copies.repair import repair_changes, repair_snapshot
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
 from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.journal.store import StoreJournal
+from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.commit import record_verifications
@@ -642,6 +643,7 @@ def test_write_once_store_receives_snapshots_without_problems(main, offsite, mon
     outcome = offsite.copy_from(main)
 
     assert (offsite.ids, outcome.problems) == (main.ids, [])
+    assert read_combined_marker(offsite.archive) == read_marker(main.archive)
 
 
 def write_recovery(store, *kinds, is_locked=False):

@@ -176,7 +176,7 @@ class StoredCopy:
     phases: tuple[Phase, Phase]
 
 
-class _Gmac:
+class Gmac:
     """Computes a GMAC (NIST SP 800-38D) to compare two byte streams. GMAC is about 10 times as fast as SHA-256.
 
     `key` must be random, must be used for only one comparison, and must never leave the process. Under these
@@ -216,7 +216,7 @@ class SnapshotUploader:
         self._upload = archive.store.begin_upload(key)
         self._sha256 = hashlib.sha256()
         self._secret = os.urandom(32)
-        self._written = _Gmac(self._secret)
+        self._written = Gmac(self._secret)
 
     def run(self, blocks: Iterable[bytes]) -> StoredCopy:
         """Upload all blocks and read them back. The upload is always either committed or aborted."""
@@ -237,7 +237,7 @@ class SnapshotUploader:
         If they match, `digest` is reported as the stored object's digest.
         """
         written = self._written
-        downloaded = _Gmac(self._secret)
+        downloaded = Gmac(self._secret)
         try:
             with self._archive.store.read(self._key) as chunks:
                 for chunk in self._context.track_chunks(chunks, report_progress=False):

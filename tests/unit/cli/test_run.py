@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.context import NoEvents
 from etcd_dr.cli import program
 from etcd_dr.cli.health import SnapshotFactsReader
 from etcd_dr.cli.invocation import Invocation, confirm
@@ -91,10 +90,13 @@ def test_service_logs_json_at_info_and_waits_for_a_store_that_is_starting() -> N
     assert (told.context().fail_fast, service.fail_fast) == (True, False)
 
 
-def test_answers_that_say_it_all_log_only_on_request() -> None:
-    """A health report is not said twice."""
-    assert isinstance(run().context(with_events=False).events, NoEvents)
-    assert not isinstance(run(log_level="info").context(with_events=False).events, NoEvents)
+@pytest.mark.parametrize(("options", "is_logged"), [({}, False), ({"log_level": "info"}, True)])
+def test_command_that_prints_its_own_report_logs_events_only_on_request(options, is_logged) -> None:
+    invocation = run(**options)
+
+    invocation.context(with_events=False).events.emit("member.down", level="warning")
+
+    assert bool(invocation.stderr.getvalue()) is is_logged
 
 
 def test_store_that_failed_just_now_is_not_asked_again_for_the_same_round() -> None:

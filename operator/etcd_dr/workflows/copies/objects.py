@@ -8,6 +8,7 @@ destination.
 from __future__ import annotations
 
 import hashlib
+import os
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -32,7 +33,7 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.outcome import CopyOutcome, CopyProblem
-from etcd_dr.workflows.transfer import ReadBackResult
+from etcd_dr.workflows.transfer import Gmac, ReadBackResult
 
 _STORE_WIDE_ERRORS = (StoreUnreachable, StoreMisconfigured, StoreDenied, StoreFull)
 _ResultT = TypeVar("_ResultT")
@@ -198,9 +199,15 @@ def copy_object(source: Archive, destination: Archive, expected: ExpectedObject)
         with _explaining_denial():
             destination.store.delete(key)
 
-    with suppress(ObjectExists):  # Another process copied the object first.
-        _upload(source, destination, expected)
-    if not is_intact(destination, expected):
+    secret = os.urandom(32)
+    written = Gmac(secret)
+    try:
+        _upload(source, destination, expected, written)
+    except ObjectExists:  # Another process copied the object first.
+        is_verified = is_intact(destination, expected)
+    else:
+        is_verified = _read_tag(destination, expected, Gmac(secret)) == written.tag()
+    if not is_verified:
         raise _read_back_error(destination, key)
 
 
@@ -210,7 +217,18 @@ def failed_check(error: EtcdDrError) -> ReadBackResult | None:
     return ReadBackResult(VerificationResult.FAILED, error.message, str(finding)) if finding else None
 
 
-def _upload(source: Archive, destination: Archive, expected: ExpectedObject) -> None:
+def _read_tag(archive: Archive, expected: ExpectedObject, gmac: Gmac) -> bytes:
+    """Return an object's GMAC, which is much cheaper than a second SHA-256 (docs/decisions.md, 19)."""
+    with (
+        archive.context.phase(f"verifying {expected.label}", total_bytes=expected.size_bytes),
+        archive.store.read(key_of(archive, expected.path)) as chunks,
+    ):
+        for chunk in archive.context.track_chunks(chunks):
+            gmac.update(chunk)
+    return gmac.tag()
+
+
+def _upload(source: Archive, destination: Archive, expected: ExpectedObject, written: Gmac) -> None:
     context = destination.context
     upload = destination.store.begin_upload(key_of(destination, expected.path))
     try:
@@ -219,6 +237,7 @@ def _upload(source: Archive, destination: Archive, expected: ExpectedObject) -> 
             closing(_read_source(source, expected)) as chunks,
         ):
             for chunk in context.track_chunks(chunks):
+                written.update(chunk)
                 upload.write(chunk)
         upload.commit()
     except BaseException:

@@ -20,6 +20,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import load_marker_record
 from etcd_dr.workflows.copies.objects import name_of, path_of, put_verified, reading_source, replace_verified
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
+from etcd_dr.workflows.markers import read_combined_marker, write_marker_extension
 
 _ResultT = TypeVar("_ResultT")
 
@@ -85,18 +86,26 @@ def check_same_data(source: Archive, source_catalog: Catalog, destination: Archi
 
 
 def copy_marker(source: Archive, destination: Archive) -> None:
-    """Copy the cluster marker if the destination has none, or if the source's marker extends it."""
+    """Add the source's cluster IDs to the destination, because a recovery skips snapshots that have an unknown ID."""
     current = _Ownership.read(destination)
     with reading_source():
         offered = _Ownership.read(source)
-        adds_ids = offered.cluster_ids > current.cluster_ids and (offered.is_trusted or not current.is_trusted)
-        adds_trust = offered.cluster_ids == current.cluster_ids and offered.is_trusted and not current.is_trusted
-        if not (adds_ids or adds_trust):
+        combined = read_combined_marker(source)
+        if combined is None or (current.is_trusted and not offered.is_trusted):
             return
         body = source.store.get(source.layout.marker, limit_bytes=MAX_MANIFEST_BYTES)
-    write = replace_verified if current.cluster_ids else put_verified
-    with suppress(ObjectLocked):  # A write-once store keeps its first marker, which still shares an ID with the source.
-        write(destination, path_of(source, source.layout.marker), body)
+
+    adds_trust = offered.cluster_ids == current.cluster_ids and offered.is_trusted and not current.is_trusted
+    if offered.cluster_ids > current.cluster_ids or adds_trust:
+        write = replace_verified if current.cluster_ids else put_verified
+        with suppress(ObjectLocked):
+            write(destination, path_of(source, source.layout.marker), body)
+
+    # IDs are still missing if either marker is immutable, or if each store has IDs that the other store lacks.
+    if not current.cluster_ids.issuperset(combined.etcd_cluster_ids):
+        known = read_combined_marker(destination)
+        if known is not None and not set(known.etcd_cluster_ids).issuperset(combined.etcd_cluster_ids):
+            write_marker_extension(destination, combined)
 
 
 def _foreign_store_error(source: Archive, other: Archive, kind: str) -> ForeignCluster:
