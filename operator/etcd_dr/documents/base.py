@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Annotated, Any
 
-from pydantic import BaseModel, ConfigDict, PlainSerializer
+from pydantic import BaseModel, ConfigDict, Field, PlainSerializer
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.timestamps import format_rfc3339, format_rfc3339_exact
@@ -23,6 +23,11 @@ Seconds = Annotated[Number, PlainSerializer(lambda seconds: round(seconds, 3))]
 Duration = Annotated[timedelta, PlainSerializer(lambda duration: round(duration.total_seconds(), 3))]
 EtcdId = Annotated[int, PlainSerializer(format_etcd_id)]
 """A member or cluster ID. It is serialized in hexadecimal, because JSON numbers lose precision above 2^53."""
+
+
+def only_with_copies() -> Any:
+    """Declare a list that is omitted from the JSON output if the cluster has only one store."""
+    return Field(default=(), exclude_if=lambda value: not value)
 
 
 class JsonDocument(BaseModel):

@@ -6,8 +6,7 @@ from typing import Any
 
 from pydantic import ConfigDict, Field
 
-from etcd_dr.documents.base import JsonDocument, Timestamp
-from etcd_dr.documents.copy_commands import only_with_copies
+from etcd_dr.documents.base import JsonDocument, Timestamp, only_with_copies
 
 
 class ConfiguredCopyDocument(JsonDocument):

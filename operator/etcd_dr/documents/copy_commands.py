@@ -2,18 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Self
-
-from pydantic import Field
+from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, Seconds
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.errors import Failure
-
-
-def only_with_copies() -> Any:
-    """Declare a list that is omitted from the JSON output if the cluster has only one store."""
-    return Field(default=(), exclude_if=lambda value: not value)
 
 
 class StoreResultDocument(JsonDocument):

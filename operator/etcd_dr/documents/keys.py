@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from etcd_dr.documents.base import JsonDocument
-from etcd_dr.documents.copy_commands import StoreCopyDocument, only_with_copies
+from etcd_dr.documents.base import JsonDocument, only_with_copies
+from etcd_dr.documents.copy_commands import StoreCopyDocument
 from etcd_dr.documents.records import VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.documents.verification import SkippedVerificationDocument

@@ -6,9 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
-from pydantic import Field
-
-from etcd_dr.documents.base import JsonDocument
+from etcd_dr.documents.base import JsonDocument, only_with_copies
 from etcd_dr.documents.kit_metadata import KitStoreDocument
 from etcd_dr.documents.snapshots import NeededKeyDocument
 from etcd_dr.domain.readiness.kit import KitCheck, KitFacts, KitFile, KitResult
@@ -34,7 +32,7 @@ class CreatedKitDocument(JsonDocument):
     snapshot_id: str | None
     needed_keys: list[NeededKeyDocument]
     signers: list[str]
-    stores: list[KitStoreDocument] = Field(default=[], exclude_if=lambda stores: not stores)
+    stores: tuple[KitStoreDocument, ...] = only_with_copies()
     """All stores, if the cluster has copies."""
 
     @classmethod
@@ -48,7 +46,7 @@ class CreatedKitDocument(JsonDocument):
             snapshot_id=kit.snapshot_id,
             needed_keys=[NeededKeyDocument.of(key) for key in kit.other_keys],
             signers=[signer.line for signer in kit.signers],
-            stores=[KitStoreDocument.of(store) for store in kit.redundant_stores],
+            stores=tuple(map(KitStoreDocument.of, kit.redundant_stores)),
         )
 
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, Self
 
-from pydantic import Field
-
-from etcd_dr.documents.base import JsonDocument
+from etcd_dr.documents.base import JsonDocument, only_with_copies
 from etcd_dr.domain.readiness.kit import KitArchive, KitFacts, KitStore
 
 
@@ -45,7 +43,7 @@ class KitMetadataDocument(JsonDocument):
     recipients: tuple[str, ...]
     peer_urls: list[str]
     archive: KitArchiveDocument | None
-    stores: list[KitStoreDocument] = Field(default=[], exclude_if=lambda stores: not stores)
+    stores: tuple[KitStoreDocument, ...] = only_with_copies()
     """All stores, if the cluster has copies."""
 
     @classmethod
@@ -60,5 +58,5 @@ class KitMetadataDocument(JsonDocument):
             recipients=kit.recipients,
             peer_urls=[url for member in kit.topology for url in member.peer_urls],
             archive=KitArchiveDocument.of(kit.archive) if kit.archive is not None else None,
-            stores=[KitStoreDocument.of(store) for store in kit.redundant_stores],
+            stores=tuple(map(KitStoreDocument.of, kit.redundant_stores)),
         )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Self
 
-from etcd_dr.documents.base import JsonDocument, Timestamp
+from etcd_dr.documents.base import JsonDocument, Timestamp, only_with_copies
 from etcd_dr.documents.changes import TimeRangeDocument
 from etcd_dr.documents.common import FailureDocument
-from etcd_dr.documents.copy_commands import StoreResultDocument, only_with_copies
+from etcd_dr.documents.copy_commands import StoreResultDocument
 from etcd_dr.documents.records import PinDocument
 from etcd_dr.documents.snapshots import HiddenSnapshotDocument, SnapshotDocument
 from etcd_dr.domain.changes.retention import SegmentRemoval

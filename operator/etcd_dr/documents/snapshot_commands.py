@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Self
 
-from etcd_dr.documents.base import JsonDocument, Seconds, Timestamp
-from etcd_dr.documents.copy_commands import StoreCopyDocument, only_with_copies
+from etcd_dr.documents.base import JsonDocument, Seconds, Timestamp, only_with_copies
+from etcd_dr.documents.copy_commands import StoreCopyDocument
 from etcd_dr.documents.records import VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.database import DatabaseCopy

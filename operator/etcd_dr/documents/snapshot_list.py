@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Self
 
-from pydantic import Field
-
-from etcd_dr.documents.base import JsonDocument
+from etcd_dr.documents.base import JsonDocument, only_with_copies
 from etcd_dr.documents.changes import ChangeLogCoverageDocument
 from etcd_dr.documents.snapshots import (
     CautionDocument,
@@ -70,7 +68,7 @@ class SnapshotListDocument(JsonDocument):
 
     cluster: str
     store: str
-    stores: tuple[ListedStoreDocument, ...] = Field(default=(), exclude_if=lambda value: not value)
+    stores: tuple[ListedStoreDocument, ...] = only_with_copies()
     snapshots: tuple[ListedSnapshotDocument, ...]
     unsigned: tuple[SnapshotDocument, ...]
     vanished: tuple[VanishedSnapshotDocument, ...]

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Self
 
-from pydantic import Field
-
-from etcd_dr.documents.base import JsonDocument, Timestamp
+from etcd_dr.documents.base import JsonDocument, Timestamp, only_with_copies
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry, VanishedSnapshot
 from etcd_dr.domain.snapshots.cautions import Caution, CautionKind
@@ -59,7 +57,7 @@ class SnapshotDocument(JsonDocument):
     etcd_version: str | None
     member: str | None
     signature: SignatureDocument
-    locations: tuple[SnapshotLocationDocument, ...] = Field(default=(), exclude_if=lambda value: not value)
+    locations: tuple[SnapshotLocationDocument, ...] = only_with_copies()
 
     @classmethod
     def of(cls, snapshot: Snapshot, **subclass_fields: object) -> Self:

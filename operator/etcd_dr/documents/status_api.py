@@ -5,9 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Self
 
-from pydantic import Field
-
-from etcd_dr.documents.base import Duration, JsonDocument, Timestamp
+from etcd_dr.documents.base import Duration, JsonDocument, Timestamp, only_with_copies
 from etcd_dr.documents.changes import CoveredRangeDocument, TimeRangeDocument
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.health import HealthDocument
@@ -218,7 +216,7 @@ class ClusterDetailDocument(JsonDocument):
     next_version: UpgradeOutlookDocument | None
     schedule: ScheduleStatusDocument
     store: StoreStatusDocument
-    stores: tuple[CopyStatusDocument, ...] = Field(default=(), exclude_if=lambda value: not value)
+    stores: tuple[CopyStatusDocument, ...] = only_with_copies()
     changes: RecordingStatusDocument | None
     recovery: ObservedRecoveryDocument | None
     vanished: RecentDeletionsDocument | None

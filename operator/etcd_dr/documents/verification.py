@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Self
 
-from etcd_dr.documents.base import JsonDocument, Seconds
+from etcd_dr.documents.base import JsonDocument, Seconds, only_with_copies
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.copy_commands import (
     CopyProblemDocument,
-    only_with_copies,
 )
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument, UnreadableEntryDocument

@@ -42,10 +42,9 @@ from etcd_dr.documents.retention import (
 from etcd_dr.domain.changes.retention import windows_lost_without
 from etcd_dr.domain.clock_skew import format_table_age
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.operator.copies import with_known_pins
 from etcd_dr.domain.retention.policy import RetentionDecision, RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import Failure, SnapshotDamaged, StoreError, UsageError
 from etcd_dr.workflows.changes.read import read_change_log
@@ -98,7 +97,7 @@ def prune(invocation: Invocation, options: SnapshotPruneCommand) -> int:
         policy = _resolve_policy(access.target, keep_rules)
         if access.target.copies or access.target.unselected_stores:
             return _prune_stores(invocation, access, options, override=policy if keep_rules else None)
-        run = _plan(invocation, access, policy, pins={})
+        run = _plan(invocation, access, policy, pins_from=())
         if not options.dry_run:
             _confirm(invocation, [run], yes=options.yes)
             run.execute()
@@ -115,7 +114,6 @@ def _prune_stores(
     """Prune a cluster that has copies. If `override` is set, only the first store is pruned, with that policy."""
     with with_unselected_stores(access) as archive:
         combined = read_catalog(archive)
-    pins = {snapshot.summary.id: snapshot.pin for snapshot in combined.all_snapshots if snapshot.pin is not None}
     stores = {archive.name: replace(access, archive=archive.without_copies)}
     if override is None:
         stores |= {store.name: access.in_store(store.name) for store in access.target.copies}
@@ -135,7 +133,7 @@ def _prune_stores(
     for name, store in stores.items():
         if name not in failures:
             with continue_on_error(name):
-                runs[name] = _plan(invocation, store, override or store.target.retention.policy, pins=pins)
+                runs[name] = _plan(invocation, store, override or store.target.retention.policy, pins_from=[combined])
     if not options.dry_run:
         _confirm(invocation, list(runs.values()), yes=options.yes)
         for name, run in runs.items():
@@ -196,15 +194,11 @@ def _change_log_settings(target: Target) -> ChangesSection | None:
 
 
 def _plan(
-    invocation: Invocation, access: ClusterAccess, policy: RetentionPolicy, *, pins: Mapping[str, Pin]
+    invocation: Invocation, access: ClusterAccess, policy: RetentionPolicy, *, pins_from: Sequence[Catalog]
 ) -> _StorePrune:
     archive = access.archive
     rebuild_index(archive)
-    catalog = read_catalog(archive)
-    if pins:
-        catalog = replace(
-            catalog, snapshots=_with_pins(catalog.snapshots, pins), unsigned=_with_pins(catalog.unsigned, pins)
-        )
+    catalog = with_known_pins(read_catalog(archive), pins_from)
     changes = _change_log_settings(access.target)
     planned = apply_retention(archive, catalog, policy=policy, changes=changes, dry_run=True)
     leftovers = sweep_uploads(archive, grace=access.target.upload_grace, dry_run=True)
@@ -216,10 +210,6 @@ def _plan(
                 "specify the operator's configuration with --config FILE"
             )
     return _StorePrune(access, catalog, policy, planned, leftovers)
-
-
-def _with_pins(snapshots: Sequence[Snapshot], pins: Mapping[str, Pin]) -> tuple[Snapshot, ...]:
-    return tuple(replace(snapshot, pin=snapshot.pin or pins.get(snapshot.summary.id)) for snapshot in snapshots)
 
 
 def _confirm(invocation: Invocation, runs: Sequence[_StorePrune], *, yes: bool) -> None:
