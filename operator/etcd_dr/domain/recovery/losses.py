@@ -162,8 +162,8 @@ def end_of_log_loss(
     limit_note = ""
     if segment_interval:
         limit_note = (
-            ". If change log recording was running until the failure, the loss is at most "
-            f"{format_duration_estimate(segment_interval.total_seconds())} of writes"
+            ". If change log recording was running until the failure and the store is not a copy, the loss is at "
+            f"most {format_duration_estimate(segment_interval.total_seconds())} of writes"
         )
     return Loss(
         revisions=later.revisions,

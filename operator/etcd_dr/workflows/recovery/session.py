@@ -186,10 +186,16 @@ def _with_completed_commands(candidate: Candidate, complete_commands: Callable[[
     return candidate.model_copy(update={"manual_steps": tuple(map(complete_commands, candidate.manual_steps))})
 
 
-def _extend_restore_candidate(candidate: Candidate, reasons: Sequence[str], switches: Sequence[str]) -> Candidate:
+def _extend_restore_candidate(
+    candidate: Candidate, reasons: Sequence[str], switches: Sequence[str], warnings: Sequence[str]
+) -> Candidate:
     if candidate.way is not RecoveryMethod.RESTORE:
         return candidate
-    update = {"reasons": (*candidate.reasons, *reasons), "switches": (*candidate.switches, *switches)}
+    update = {
+        "reasons": (*warnings, *candidate.reasons, *reasons),
+        "switches": (*candidate.switches, *switches),
+        "warnings": (*candidate.warnings, *warnings),
+    }
     return candidate.model_copy(update=update)
 
 
@@ -250,6 +256,14 @@ class RecoverySession:
             if self.stores is not None
             else None
         )
+        warnings = [
+            f"store {store.name} is excluded by --store and may hold newer data" for store in self.unselected_stores
+        ]
+        log = result.gathered.log.value
+        if log is not None and log.spans and self.archive.copies and not self.archive.availability.segment_paths:
+            warnings.append("the change log is available only in a copy, which may lack the newest changes")
+        if logged is not None and warnings:
+            logged = replace(logged, segment_interval=None)  # The interval does not limit the lag of a copy.
         candidates = propose_recovery(result, options=choice.options, tools=tool_versions, log_reading=logged)
         restored = _restored_snapshot(candidates, result)
         key_error, key_message = self._try_key(restored)
@@ -258,7 +272,9 @@ class RecoverySession:
             candidates = tuple(_with_completed_commands(candidate, self.complete_commands) for candidate in candidates)
         reasons = [*filter(None, (key_message, scan_problem))]
         switches = [IDENTITY_FLAG] if key_error is not None else []
-        candidates = tuple(_extend_restore_candidate(candidate, reasons, switches) for candidate in candidates)
+        candidates = tuple(
+            _extend_restore_candidate(candidate, reasons, switches, warnings) for candidate in candidates
+        )
         return RecoveryOverview(result, candidates, self.find_lock(), restored, key_error)
 
     def with_identity(self, path: Path) -> Self:
