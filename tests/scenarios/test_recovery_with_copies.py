@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.recovery.journal import RecoveryLock, RecoveryState
+from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.errors import (
     Busy,
     ObjectLocked,
@@ -357,3 +357,77 @@ def test_immutable_store_can_be_locked_again(cluster, monkeypatch):
     assert read_lock(cluster.main) == THIRD_LOCK
     with pytest.raises(RecoveryLocked):
         acquire_lock(cluster.main, OTHER_LOCK)
+
+
+def test_take_over_does_not_resume_while_another_recovery_holds_a_store(cluster):
+    disconnect(cluster.offsite_store)
+    cluster.stop_at("place_data")
+    reconnect(cluster.offsite_store)
+    acquire_lock(cluster.offsite, OTHER_LOCK)
+
+    with pytest.raises(RecoveryLocked):
+        cluster.take_over()
+
+
+def start_abort_in_the_copy(cluster):
+    """Write the first entry of an abort by a user who can reach only the copy."""
+    journal = StoreJournal(cluster.offsite)
+    last = journal.entries(cluster.plan.recovery_id)[-1]
+    journal.append(last.model_copy(update={"number": last.number + 1, "kind": EntryKind.ABORTING, "by": BOB}))
+
+
+def test_takeover_supersedes_the_longer_journal_of_the_earlier_run(cluster, tmp_path):
+    cluster.plane.node("cp2").vanish("place_data")
+    cluster.fail(on_entry=when_done("fetch-snapshot", lambda: disconnect(cluster.offsite_store)))
+    reconnect(cluster.offsite_store)
+    start_abort_in_the_copy(cluster)
+
+    [status] = read_recoveries(recovery_journal(cluster.both, "prod", state_dir=tmp_path / "new"), archive=None)
+
+    assert cluster.journal_length(cluster.main) > cluster.journal_length(cluster.offsite)
+    assert status.state is RecoveryState.ABORTING
+
+
+def test_stops_if_it_was_taken_over_in_a_store_that_it_could_not_reach(cluster):
+    def interrupt(entry):
+        cluster.offsite_store.faults.is_gone = entry.number < 5
+        if entry.number == 5:
+            start_abort_in_the_copy(cluster)
+            cluster.clock.advance(600)
+
+    with pytest.raises(Busy):
+        cluster.run(on_entry=interrupt)
+
+    assert "place_data" not in cluster.node_calls
+
+
+def test_warns_if_a_store_is_unlocked_but_its_journal_is_incomplete(cluster, monkeypatch):
+    def reject(*_arguments, **_options):
+        raise StoreFull("quota exceeded")
+
+    outcome = cluster.run(
+        on_entry=when_done("fetch-snapshot", lambda: monkeypatch.setattr(cluster.offsite_store, "put", reject))
+    )
+
+    [warning] = outcome.warnings
+    assert "store offsite" in warning
+    assert "snapshot copy --to offsite" in warning
+
+
+def test_abort_warns_that_an_unreachable_store_may_record_more_steps(cluster):
+    cluster.stop_at("place_data")
+    disconnect(cluster.store)
+
+    outcome = cluster.abort(ports=cluster.recovery_ports(state="office"), by=BOB, take_over=True)
+
+    assert any("recover assess" in warning and "store main" in warning for warning in outcome.warnings)
+
+
+def test_damaged_journal_is_reported_if_another_store_is_used_instead(cluster, tmp_path):
+    cluster.stop_at("place_data")
+    cluster.store.plant(max(key for key in cluster.store.keys if "/journal/" in key), b"damaged")
+
+    entries = recovery_journal(cluster.both, "prod", state_dir=tmp_path / "office").entries(cluster.plan.recovery_id)
+
+    assert len(entries) == cluster.journal_length(cluster.offsite)
+    assert "store.skipped" in cluster.context.events.names

@@ -31,7 +31,7 @@ from etcd_dr.workflows.copies.objects import (
 )
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.ownership import read_sources, usable_sources
-from etcd_dr.workflows.journal.lock import read_lock, release_lock
+from etcd_dr.workflows.journal.lock import has_finished_journal, read_lock, release_lock
 from etcd_dr.workflows.journal.store import StoreJournal
 
 _PLAN_NAME = "plan.json"
@@ -66,10 +66,8 @@ def copy_recoveries(sources: Sequence[Archive], destination: CopyDestination, *,
 def _release_leftover_lock(archive: Archive) -> None:
     """Release the lock of a recovery that finished while this store was unreachable."""
     with suppress(JournalDamaged, ManifestInvalid, ObjectLocked, StoreDenied):
-        lock = read_lock(archive, include_leftover=True)
-        if lock is None or not is_recovery_id(lock.recovery_id):
-            return
-        if JournalProgress.of(StoreJournal(archive).entries(lock.recovery_id)).state.is_terminal:
+        lock = read_lock(archive)
+        if lock is not None and is_recovery_id(lock.recovery_id) and has_finished_journal(lock.recovery_id, archive):
             release_lock(archive, lock.recovery_id)
 
 

@@ -94,16 +94,20 @@ def _read_locks(archive: Archive) -> list[StoreReadResult[RecoveryLock | None]]:
     return results
 
 
-def _finished_recoveries(archive: Archive, locks: Sequence[RecoveryLock]) -> set[str]:
-    def is_finished(recovery_id: str, store: Archive) -> bool:
-        try:
-            return JournalProgress.of(StoreJournal(store).entries(recovery_id)).state.is_terminal
-        except JournalDamaged:
-            return False
+def has_finished_journal(recovery_id: str, store: Archive) -> bool:
+    """Return whether one store's journal shows that the recovery finished or was aborted."""
+    try:
+        return JournalProgress.of(StoreJournal(store).entries(recovery_id)).state.is_terminal
+    except JournalDamaged:
+        return False
 
+
+def _finished_recoveries(archive: Archive, locks: Sequence[RecoveryLock]) -> set[str]:
     finished_ids = set()
     for recovery_id in filter(is_recovery_id, {lock.recovery_id for lock in locks}):
-        results = read_all_stores(archive, partial(is_finished, recovery_id), description="the recovery journal")
+        results = read_all_stores(
+            archive, partial(has_finished_journal, recovery_id), description="the recovery journal"
+        )
         if any(result.value for result in results):
             finished_ids.add(recovery_id)
     return finished_ids
@@ -149,18 +153,20 @@ def _replace_record(archive: Archive, stored: _StoredLock, lock: RecoveryLock) -
         archive.store.put(stored.successor_key, canonical_json(lock), if_absent=True)
 
 
-def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool = False) -> AcquiredRecoveryLock:
+def acquire_lock(
+    archive: Archive, requested: RecoveryLock, *, take_over: bool = False, is_abort: bool = False
+) -> AcquiredRecoveryLock:
     """Acquire the recovery lock, or return it if the caller already holds it.
 
     A lock holder is identified by its user and state directory. If someone else holds the lock, RecoveryLocked is
     raised, unless `take_over` is set and the lock belongs to the same recovery. Raises StoreError if no store is
-    available.
+    available. An abort with `take_over` skips the stores that another recovery has locked.
 
     The lock is held until the recovery finishes or is aborted. It never expires, because the recovery may be waiting
     for a manual step.
     """
     if archive.copies:
-        return _acquire_in_all_stores(archive, requested, take_over=take_over)
+        return _acquire_in_all_stores(archive, requested, take_over=take_over, is_abort=is_abort)
     is_atomic = archive.store.guarantees().put_if_absent
     stored = _read_last_record(archive)
     if stored is None or not stored.is_held:
@@ -179,7 +185,9 @@ def _has_same_holder(first: RecoveryLock, second: RecoveryLock) -> bool:
     return (first.recovery_id, first.by, first.place) == (second.recovery_id, second.by, second.place)
 
 
-def _acquire_in_all_stores(archive: Archive, requested: RecoveryLock, *, take_over: bool) -> AcquiredRecoveryLock:
+def _acquire_in_all_stores(
+    archive: Archive, requested: RecoveryLock, *, take_over: bool, is_abort: bool
+) -> AcquiredRecoveryLock:
     # With a fixed order, two concurrent recoveries cannot each win a different store.
     results = sorted(_read_locks(archive), key=lambda result: result.archive.store.url(result.archive.layout.root))
     finished_ids = _finished_recoveries(archive, [result.value for result in results if result.value is not None])
@@ -190,14 +198,18 @@ def _acquire_in_all_stores(archive: Archive, requested: RecoveryLock, *, take_ov
         current = result.value
         if result.error is not None:
             skipped.append((result.archive, result.error))
-        elif current is None or current.recovery_id in finished_ids or _has_same_holder(current, requested):
+        elif (
+            current is None
+            or current.recovery_id in finished_ids
+            or _has_same_holder(current, requested)
+            or (take_over and current.recovery_id == requested.recovery_id)
+        ):
             available.append(result.archive)
-        elif not (take_over and holds_any):
-            raise _locked_error(result.archive, current, requested, holds_other_store=holds_any)
-        elif current.recovery_id == requested.recovery_id:
-            available.append(result.archive)
-        else:  # Two recoveries each locked the only store that they could reach. It must be possible to end them.
+        elif take_over and is_abort and holds_any:
+            # Two recoveries each locked the only store that they could reach. It must be possible to end them.
             skipped.append((result.archive, _locked_error(result.archive, current, requested)))
+        else:
+            raise _locked_error(result.archive, current, requested, holds_other_store=holds_any)
 
     def acquire(store: Archive) -> AcquiredRecoveryLock:
         for recovery_id in finished_ids:

@@ -4,7 +4,7 @@
 - A store that missed records receives them from the local journal, so each store has a journal without gaps.
 - A store that fails is skipped for a few minutes, unless all stores fail. It is also tried again when the report is
   written. A store that could not be read when the journal was opened is not written to.
-- Readers use the journal that has progressed furthest.
+- Readers prefer a finished journal, then the journal of the latest run, then the longest journal.
 """
 
 from __future__ import annotations
@@ -15,17 +15,24 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
-from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, common_prefix_length, journal_damaged_error
+from etcd_dr.domain.recovery.journal import (
+    EntryKind,
+    JournalEntry,
+    JournalProgress,
+    common_prefix_length,
+    journal_damaged_error,
+)
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import Busy, EtcdDrError, JournalDamaged
+from etcd_dr.errors import Busy, EtcdDrError, Failure, JournalDamaged
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.fallback import read_all_stores
+from etcd_dr.workflows.fallback import read_all_stores, report_skipped
 from etcd_dr.workflows.journal.store import StoreJournal, require_plan
 from etcd_dr.workflows.store_writes import STORE_FAILURES, all_writes_failed_error, retry_store
 
 _RETRY_AFTER_SECONDS = 300.0
+_RUN_STARTS = (EntryKind.BEGUN, EntryKind.RESUMED, EntryKind.ABORTING)
 _ValueT = TypeVar("_ValueT")
 
 
@@ -116,6 +123,7 @@ class ReplicatedJournal:
                 self._usable.add(result.archive.name)
             if isinstance(result.value, JournalDamaged):
                 damage = result.value
+                report_skipped(result.archive, Failure.of(damage))
             elif result.value:
                 values[self._replicas[result.archive.name].journal] = result.value
         if damage is not None and not values:
@@ -181,5 +189,10 @@ class ReplicatedJournal:
         replica.lengths[recovery_id] = len(local)
 
 
-def _progress_rank(entries: Sequence[JournalEntry]) -> tuple[bool, int]:
-    return JournalProgress.of(entries).state.is_terminal, len(entries)
+def _progress_rank(entries: Sequence[JournalEntry]) -> tuple[bool, float, int, int]:
+    """Return a sort key for the versions of a journal. Appending entries never lowers the key, even with clock skew.
+
+    A later run outranks a longer journal, because that run may have undone the steps that the longer journal records.
+    """
+    run_starts = [entry.at.timestamp() for entry in entries if entry.kind in _RUN_STARTS]
+    return JournalProgress.of(entries).state.is_terminal, max(run_starts, default=0.0), len(run_starts), len(entries)

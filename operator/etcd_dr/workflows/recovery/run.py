@@ -12,8 +12,9 @@ If a run is interrupted, its journal and lock remain in the store, so another ma
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 
 from etcd_dr.domain.recovery.journal import EntryKind, JournalProgress, RecoveryLock, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
@@ -33,9 +34,11 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
+from etcd_dr.workflows.fallback import call_store
 from etcd_dr.workflows.journal.lock import (
     AcquiredRecoveryLock,
     acquire_lock,
+    has_finished_journal,
     read_lock,
     release_all_locks,
 )
@@ -45,6 +48,7 @@ from etcd_dr.workflows.recovery import (
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.executor import execute_steps, undo_steps
+from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 ReadPlanFacts = Callable[[], PlanFacts]
 _STALE_PLAN_GRACE_SECONDS = 10.0
@@ -148,7 +152,7 @@ def abort_recovery(
     """
     release_orphaned_lock(recovery_id, ports)
     plan = require_plan(recovery_id, ports.journal)
-    with _open_run(plan, ports, by=by, take_over=take_over, on_entry=on_entry) as run:
+    with _open_run(plan, ports, by=by, take_over=take_over, on_entry=on_entry, is_abort=True) as run:
         recorder = run.execution.recorder
         state = recorder.progress.state
         if state is RecoveryState.FINISHED:
@@ -240,7 +244,14 @@ def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError
 
 @contextmanager
 def _open_run(
-    plan: Plan, ports: RecoveryPorts, *, by: str, on_entry: OnEntry, take_over: bool = False, is_new: bool = False
+    plan: Plan,
+    ports: RecoveryPorts,
+    *,
+    by: str,
+    on_entry: OnEntry,
+    take_over: bool = False,
+    is_new: bool = False,
+    is_abort: bool = False,
 ) -> Iterator[_RecoveryRun]:
     with ports.workspaces.acquire(plan.recovery_id) as workspace:
         lock = None
@@ -253,11 +264,12 @@ def _open_run(
                 plan_digest=str(plan.digest),
             )
             with _explain_store_errors():
-                lock = acquire_lock(ports.shared_archive, requested_lock, take_over=take_over)
+                lock = acquire_lock(ports.shared_archive, requested_lock, take_over=take_over, is_abort=is_abort)
+            conflict = "is recovering this cluster" if is_new else "is running this recovery or has finished it"
             for store, error in lock.skipped:
                 ports.note(
                     f"warning: continuing without the recovery lock in store {store.name} "
-                    f"({escape_unprintable(error.message)}). Make sure that no one else is recovering this cluster."
+                    f"({escape_unprintable(error.message)}). Make sure that no one else {conflict}."
                 )
         try:
             if ports.shared_archive is not None and lock is not None:
@@ -397,6 +409,7 @@ class _RecoveryRun:
         warnings = [
             *unblock_scheduling(execution.ports.control_plane),
             *self._lock_warnings(),
+            *self._journal_warnings(),
             *self.release(),
             *self._abort_warnings(),
         ]
@@ -450,6 +463,21 @@ class _RecoveryRun:
         if self.lock.taken_from is not None:
             yield f"The recovery lock was taken over from {self.lock.taken_from.by}."
 
+    def _journal_warnings(self) -> Iterator[str]:
+        """Warn about each of several stores in which this recovery still appears to be unfinished."""
+        archive = self.execution.ports.shared_archive
+        if archive is None or not archive.copies or self.lock is None or self.execution.ports.journal.lag:
+            return
+        is_complete = partial(has_finished_journal, self.execution.recovery_id)
+        for store in archive.per_store:
+            with suppress(*STORE_FAILURES):  # `release` reports an unreadable store.
+                if not self.lock.has_skipped(store) and not call_store(store, is_complete):
+                    yield hint(
+                        f"The journal in store {store.name} does not show that this recovery is over. Do not resume "
+                        "or abort the recovery from that store. After you fix the store, run:",
+                        ShellCommand(f"etcd-dr snapshot copy --to {store.name}"),
+                    )
+
     def release(self) -> list[str]:
         """Release the recovery lock, and return a warning for each store that keeps it."""
         archive = self.execution.ports.shared_archive
@@ -473,6 +501,13 @@ class _RecoveryRun:
         steps = self.execution.plan.steps
         if progress.state is not RecoveryState.ABORTED:
             return
+        if self.lock is not None and self.lock.taken_from is not None:
+            for store, _ in self.lock.skipped:
+                yield hint(
+                    f"The journal in store {store.name} may record more steps, which were not undone. Check the "
+                    "state of the cluster:",
+                    ShellCommand("etcd-dr recover assess"),
+                )
         started_ids = {entry.step for entry in self.execution.recorder.entries}
         started_kinds = {step.kind for step in steps if step.id in started_ids}
         if self._must_keep_source():
