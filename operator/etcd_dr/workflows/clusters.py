@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent import futures
 from contextlib import closing, suppress
-from itertools import islice
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
 from etcd_dr.domain.cluster import format_etcd_id
@@ -24,6 +24,7 @@ from etcd_dr.errors import (
     ManifestInvalid,
     ManifestVersionUnknown,
     ObjectMissing,
+    StoreDenied,
     StoreError,
     UsageError,
 )
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 _PARALLEL_MEMBERS = 9
 _PARALLEL_READS = 8
 _MAX_SEARCHED_FOLDERS = 50
+MARKER_EXTENSION_PREFIX = "cluster-"
 _MAX_MARKER_BYTES = 64 << 10
 
 
@@ -209,6 +211,34 @@ def try_read_marker(archive: Archive) -> tuple[ClusterMarker | None, Failure | N
 def read_marker(archive: Archive) -> ClusterMarker | None:
     loaded = load_marker_record(archive)
     return loaded.record if loaded is not None else None
+
+
+def read_extended_marker(archive: Archive) -> ClusterMarker | None:
+    """Return one store's marker, including the IDs that are stored next to it (see `workflows/markers.py`)."""
+    return with_marker_extensions(archive, read_marker(archive))
+
+
+def with_marker_extensions(archive: Archive, marker: ClusterMarker | None) -> ClusterMarker | None:
+    if marker is None:
+        return None
+    with suppress(StoreDenied):
+        listing = archive.store.list(f"{archive.layout.root}{MARKER_EXTENSION_PREFIX}")
+        for stored in sorted(listing, key=lambda stored: stored.modified_at):
+            with suppress(ManifestInvalid, ObjectMissing):
+                marker = merge_markers(marker, archive.read(ClusterMarker, stored.key).record)
+    return marker
+
+
+def merge_markers(marker: ClusterMarker, other: ClusterMarker) -> ClusterMarker:
+    if set(marker.etcd_cluster_ids).isdisjoint(other.etcd_cluster_ids):
+        return marker
+    # The IDs are ordered oldest first, so the longer history determines the order.
+    longer, shorter = sorted((marker.etcd_cluster_ids, other.etcd_cluster_ids), key=len, reverse=True)
+    earlier = takewhile(lambda cluster_id: cluster_id not in longer, shorter)  # A new store lacks the first IDs.
+    return marker.replace(
+        etcd_cluster_ids=tuple(dict.fromkeys((*earlier, *longer, *shorter))),
+        created_at=min(marker.created_at, other.created_at),
+    )
 
 
 def load_marker_record(archive: Archive) -> LoadedRecord[ClusterMarker] | None:

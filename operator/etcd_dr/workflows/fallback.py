@@ -27,7 +27,7 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.clusters import read_marker
+from etcd_dr.workflows.clusters import read_extended_marker
 
 _ResultT = TypeVar("_ResultT")
 
@@ -150,7 +150,7 @@ def _start(store: Archive, read: Callable[[Archive], _ResultT]) -> Future[_Resul
 
 def _read_cluster_ids(store: Archive) -> frozenset[str]:
     try:
-        marker = read_marker(store)
+        marker = read_extended_marker(store)
     except StoreUnreachable:
         raise
     except (StoreError, ManifestInvalid):  # An unreadable marker must not hide the store's snapshots.

@@ -1,12 +1,12 @@
 """Combines the catalogs of a cluster's stores into one catalog.
 
-- The first store that has a trusted manifest defines a snapshot. An untrusted or different manifest with the same ID
-  counts as a damaged copy, and contributes only its pin.
+- The first store that has a trusted manifest defines a snapshot, unless another store shows that the manifest is
+  corrupted. An untrusted or different manifest with the same ID counts as a damaged copy, and contributes only its pin.
 - Missing data, a wrong size and a `stored` result describe one store. Results at the other levels describe the
   snapshot's content, so the newest result in any store applies.
 - A snapshot is reported as vanished, hidden, unreadable or incomplete only if no readable store can provide it.
 
-Only summaries are compared, because parsing 10,000 manifests takes seconds.
+For undamaged snapshots from the index, only summaries are compared, because parsing 10,000 manifests takes seconds.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from datetime import datetime
 from operator import attrgetter
 
 from etcd_dr.domain.copies.foreign import foreign_store_error, hold_different_clusters
+from etcd_dr.domain.copies.manifests import has_corrupted_manifest
 from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, UnreadableEntry, oldest_first
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot, SnapshotLocation, SnapshotRecords
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult, newest_by_level
@@ -95,6 +96,7 @@ def _combine_instances(by_store: Mapping[str, Snapshot | UnreadableEntry]) -> Sn
     if not instances:
         return None
     reference = next((instance for instance in instances if instance.signature.is_acceptable), instances[0])
+    reference = next((other for other in instances if _is_corrupted(reference, other=other)), reference)
     matching = [instance for instance in instances if not _describe_mismatch(instance, reference)]
     best = _with_newest_results(max(matching, key=_storage_rank), matching)
 
@@ -110,11 +112,20 @@ def _combine_instances(by_store: Mapping[str, Snapshot | UnreadableEntry]) -> Sn
     return replace(best, pin=pin, locations=tuple(locations))
 
 
+def _is_corrupted(instance: Snapshot, *, other: Snapshot) -> bool:
+    are_parsed = isinstance(instance.records, SnapshotRecords) and isinstance(other.records, SnapshotRecords)
+    return (
+        instance is not other and (are_parsed or instance.is_damaged) and has_corrupted_manifest(instance, other=other)
+    )
+
+
 def _describe_mismatch(instance: Snapshot, reference: Snapshot) -> str:
     if instance is reference:
         return ""
     if reference.signature.is_acceptable and not instance.signature.is_acceptable:
         return f"the manifest has no trusted signature: {instance.signature.summary}"
+    if _is_corrupted(instance, other=reference):
+        return "the manifest is corrupted"
     if instance.summary._replace(verifications=reference.summary.verifications) != reference.summary:
         return "the manifest differs from the manifest in another store"
     return ""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from etcd_dr.domain.copies.manifests import manifest_explains_damage
 from etcd_dr.domain.layout import (
     ATTESTATION_NAME,
     COMPANIONS_NAME,
@@ -32,6 +33,7 @@ from etcd_dr.workflows.copies.objects import (
     ExpectedObject,
     SourceFailed,
     copy_object,
+    explaining_denial,
     failed_check,
     from_any_source,
     is_intact,
@@ -100,21 +102,37 @@ class FolderCopier:
 
     def repair(self, present: HeldSnapshot, *, checks_data: bool) -> None:
         """Read the snapshot's objects in the destination, and replace the damaged and missing ones."""
+        names = present.names | _commit_results(self._manifest)
+        is_unchecked = not any(name.startswith(_STORED_RESULTS) for name in names)
         with reporting_problems(self._archive, self._folder + DATA_NAME, self._outcome):
-            if (checks_data or present.snapshot.has_damaged_bytes) and self._ensure_data():
+            if (checks_data or is_unchecked or present.snapshot.has_damaged_bytes) and self._ensure_data():
                 self._report_repair(DATA_NAME)
+            if is_unchecked:  # An older manifest has no embedded result that could replace the lost one.
+                names |= {name for source in self._sources for name in source.names}
             if present.snapshot.has_damaged_bytes:
                 self._record_intact_data(present)
         with reporting_problems(self._archive, self._folder + COMPANIONS_NAME, self._outcome):
             if self._ensure_companions():
                 self._report_repair(COMPANIONS_NAME)
-        for name in sorted(present.names | _commit_results(self._manifest)):
+        for name in sorted(names):
             if name.startswith(VERIFICATIONS_FOLDER) and not self._is_valid_result(name) and self._copy_results([name]):
                 self._report_repair(name)
 
-    def repair_manifest(self) -> None:
-        self.copy(replaces_manifest=True)
+    def repair_manifest(self, present: HeldSnapshot | None) -> None:
+        """Replace the manifest. `present` is None if the current manifest is unreadable."""
+        self.copy(before_manifest=lambda: self._delete_false_failures(present), replaces_manifest=True)
         self._report_repair(MANIFEST_NAME)
+
+    def _delete_false_failures(self, present: HeldSnapshot | None) -> None:
+        """Delete the failed results that a corrupted manifest caused, or they would be copied to every store."""
+        if present is None or not manifest_explains_damage(present.snapshot, correct=self._manifest):
+            return
+        for name in sorted(present.names.difference(*(source.names for source in self._sources))):
+            if name.startswith(VERIFICATIONS_FOLDER):
+                key = key_of(self._archive, self._folder + name)
+                with suppress(ManifestInvalid, ObjectMissing), explaining_denial():
+                    if self._archive.read(Verification, key).record.result is VerificationResult.FAILED:
+                        self._archive.store.delete(key)
 
     def _read_manifest(self) -> bytes:
         def read(source: Archive) -> bytes:
@@ -230,6 +248,8 @@ class FolderCopier:
         pin, source = max(pins, key=lambda pair: pair[0].at)
         path = self._folder + PIN_NAME
         record = self._find_record([source], Pin, PIN_NAME)
+        if record is None and self._archive.size_of(key_of(self._archive, path)) is not None:
+            return False
         # An unreadable pin still protects its snapshot, so the catalog's placeholder is written instead.
         replace_verified(self._archive, path, record[0] if record is not None else canonical_json(pin))
         with reading_source():

@@ -156,7 +156,7 @@ def replace_verified(destination: Archive, path: str, body: bytes) -> None:
     try:
         put_verified(destination, path, body)
     except ObjectExists:
-        with _explaining_denial():
+        with explaining_denial():
             put_verified(destination, path, body, overwrite=True)
 
 
@@ -196,7 +196,9 @@ def copy_object(source: Archive, destination: Archive, expected: ExpectedObject)
         with context.phase(f"checking the source of {expected.label}", total_bytes=expected.size_bytes):
             for _ in context.track_chunks(_read_source(source, expected)):
                 pass
-        with _explaining_denial():
+        if is_intact(destination, expected):
+            return  # Another process copied or repaired the object in the meantime.
+        with explaining_denial():
             destination.store.delete(key)
 
     secret = os.urandom(32)
@@ -281,7 +283,7 @@ def _raise_if_locked(archive: Archive, key: str) -> None:
 
 
 @contextmanager
-def _explaining_denial() -> Iterator[None]:
+def explaining_denial() -> Iterator[None]:
     """Treat a denied replacement as a locked object, because append-only credentials can still add other objects."""
     try:
         yield

@@ -14,13 +14,14 @@ from typing import TypeVar
 from etcd_dr.domain.copies.foreign import hold_different_clusters
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
-from etcd_dr.errors import ForeignCluster, ManifestInvalid, ObjectLocked, StoreError
+from etcd_dr.errors import ForeignCluster, ManifestInvalid, ManifestVersionUnknown, ObjectLocked, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.clusters import load_marker_record
+from etcd_dr.workflows.clusters import load_marker_record, read_extended_marker
 from etcd_dr.workflows.copies.objects import name_of, path_of, put_verified, reading_source, replace_verified
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.markers import read_combined_marker, write_marker_extension
+from etcd_dr.workflows.snapshots.folders import parse_folder_name
 
 _ResultT = TypeVar("_ResultT")
 
@@ -38,6 +39,13 @@ class _Ownership:
         if loaded is None:
             return cls(archive)
         return cls(archive, frozenset(loaded.record.etcd_cluster_ids), loaded.signature.is_acceptable)
+
+    def overlaps(self, other: _Ownership) -> bool:
+        return bool(self.cluster_ids & other.cluster_ids or self._read_all_ids() & other._read_all_ids())
+
+    def _read_all_ids(self) -> set[str]:
+        marker = read_extended_marker(self.archive)
+        return set(marker.etcd_cluster_ids if marker is not None else ())
 
 
 def read_sources(
@@ -71,12 +79,33 @@ def usable_sources(sources: Sequence[Archive], destination: CopyDestination, out
         ownership = _Ownership.read(source)
         if not owner.cluster_ids:
             owner = ownership
-        elif ownership.cluster_ids and not ownership.cluster_ids & owner.cluster_ids:
+        elif ownership.cluster_ids and not ownership.overlaps(owner):
             ids = " and ".join(", ".join(sorted(side.cluster_ids)) for side in (ownership, owner))
             raise _foreign_store_error(source, owner.archive, f"etcd clusters ({ids})")
         return source
 
     return read_sources(sources, check, outcome)
+
+
+def repair_marker(sources: Sequence[Archive], archive: Archive, outcome: CopyOutcome) -> None:
+    """Replace an invalid cluster marker. The source must share a snapshot with `archive` to establish ownership."""
+    try:
+        load_marker_record(archive)
+    except ManifestVersionUnknown:
+        raise
+    except ManifestInvalid:
+        names = set(archive.store.list_folders(archive.layout.snapshots))
+    else:
+        return
+    path = path_of(archive, archive.layout.marker)
+    for source in sources:
+        with suppress(StoreError, ManifestInvalid):  # `usable_sources` reports a marker that is still invalid.
+            shared_names = names.intersection(source.store.list_folders(source.layout.snapshots))
+            if any(map(parse_folder_name, shared_names)) and _Ownership.read(source).is_trusted:
+                replace_verified(archive, path, source.store.get(source.layout.marker, limit_bytes=MAX_MANIFEST_BYTES))
+                outcome.repaired.append(path)
+                archive.emit("copy.repaired", level="warning", object=path)
+                return
 
 
 def check_same_data(source: Archive, source_catalog: Catalog, destination: Archive, catalog: Catalog) -> None:

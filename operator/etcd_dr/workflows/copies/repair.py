@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from etcd_dr.domain.changes.change_log import Segment
+from etcd_dr.domain.copies.manifests import has_corrupted_manifest
 from etcd_dr.domain.layout import COMPANIONS_NAME, SnapshotId
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import ManifestInvalid, StoreError
@@ -62,6 +63,8 @@ def needs_repair(present: HeldSnapshot | None, offers: Sequence[HeldSnapshot]) -
     """
     if present is None or _has_broken_signature(present, offers):
         return True
+    if present.snapshot.is_damaged and _with_better_manifest(present, offers):
+        return True
     if present.snapshot.has_damaged_bytes:
         return any(not offer.snapshot.has_damaged_bytes for offer in offers)
     if any(level not in present.snapshot.newest_results for level in _REQUIRED_LEVELS):
@@ -81,7 +84,10 @@ def repair_folder(
     """Repair one snapshot. The data is read only if it is known to be damaged, or if `checks_data` is set."""
     present = current.snapshots.get(name)
     if present is not None and not _has_broken_signature(present, offers):
-        FolderCopier(present, offers, destination, outcome).repair(present, checks_data=checks_data)
+        if better := _with_better_manifest(present, offers):
+            FolderCopier(better[0], better, destination, outcome).repair_manifest(present)
+        else:
+            FolderCopier(present, offers, destination, outcome).repair(present, checks_data=checks_data)
         return
     if present is None:
         entry = current.unreadable(name)
@@ -89,9 +95,13 @@ def repair_folder(
             return  # The snapshot was deleted.
         if entry.code != ManifestInvalid.code:  # The request failed, or a newer release wrote the manifest.
             raise StoreError(f"cannot read the manifest: {entry.reason}", subject=name)
-    if not offers:
-        raise no_good_copy_error("the manifest is damaged, and no other store has a copy", subject=name)
-    FolderCopier(offers[0], offers, destination, outcome).repair_manifest()
+    if not offers or (destination.requires_trust and not offers[0].is_trusted):
+        raise no_good_copy_error("the manifest is damaged, and no other store has a usable copy", subject=name)
+    FolderCopier(offers[0], offers, destination, outcome).repair_manifest(present)
+
+
+def _with_better_manifest(present: HeldSnapshot, offers: Sequence[HeldSnapshot]) -> list[HeldSnapshot]:
+    return [offer for offer in offers if has_corrupted_manifest(present.snapshot, other=offer.snapshot)]
 
 
 def _has_broken_signature(present: HeldSnapshot, offers: Sequence[HeldSnapshot]) -> bool:

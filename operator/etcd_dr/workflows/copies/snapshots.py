@@ -38,7 +38,7 @@ from etcd_dr.workflows.copies.objects import (
     reporting_problems,
 )
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome, CopyProblem
-from etcd_dr.workflows.copies.ownership import check_same_data, copy_marker, read_sources, usable_sources
+from etcd_dr.workflows.copies.ownership import check_same_data, copy_marker, read_sources, repair_marker, usable_sources
 from etcd_dr.workflows.copies.repair import best_first, needs_repair, repair_folder
 from etcd_dr.workflows.snapshots.index import can_write_trusted_records
 from etcd_dr.workflows.snapshots.removal import list_removal_records
@@ -61,6 +61,8 @@ def copy_snapshots(
     the outcome.
     """
     outcome = CopyOutcome()
+    if not dry_run:
+        repair_marker(sources, destination.archive, outcome)
     sources = usable_sources(sources, destination, outcome)
     if not sources:
         return outcome
@@ -151,8 +153,13 @@ class _SnapshotCopyRun:
                     repair_folder(name, self._offers[name], self._current, self._destination, outcome)
 
         with reporting_problems(self._archive, "newest.json", outcome):
-            if len(outcome.copied) == len(wanted):  # Otherwise, the policy may still need a skipped snapshot.
-                chain.record_skipped(self._skipped, copied=wanted)
+            copied_ids = set(outcome.copied)
+            copied = [snapshot for snapshot in wanted if snapshot.summary.id in copied_ids]
+            skipped = self._skipped
+            if skipped and len(copied) < len(wanted):  # The policy may need a skipped snapshot as a substitute.
+                not_retained = self._not_retained([*copied, *skipped.values()])
+                skipped = {name: snapshot for name, snapshot in skipped.items() if name in not_retained}
+            chain.record_skipped(skipped, copied=copied)
             held_ids = {*self._current.snapshots, *outcome.copied}
             chain.copy_late_removals(held_ids)
             chain.copy_newest(held_ids)
