@@ -22,6 +22,7 @@ from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.index import update_index
 from fakes.signers import signatures_of
 from scenarios import test_copy_engine
+from scenarios.copied_cluster import running_cluster
 
 signer = test_copy_engine.signer
 make_store = test_copy_engine.make_store
@@ -299,3 +300,30 @@ def test_cluster_ids_stay_in_order_if_a_store_lacks_the_first_id(main, offsite):
     marker = read_combined_marker(with_copy(main, offsite))
 
     assert [int(cluster_id, 16) for cluster_id in marker.etcd_cluster_ids] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("name", ["cluster.json", "manifest.json"])
+def test_verify_reports_and_repairs_a_corrupted_record(tmp_path, name):
+    with running_cluster(tmp_path) as cluster:
+        cluster.save()
+        (path,) = (tmp_path / "main").rglob(name)
+        original = path.read_bytes()
+        change = {"cluster": "prod2"} if name == "cluster.json" else {"plain_digest": "sha256:" + "0" * 64}
+        path.write_text(json.dumps(json.loads(original) | change))
+
+        verified = cluster.snapshot("verify", "--identity", cluster.identity_file)
+        repaired = cluster.snapshot("verify", "--identity", cluster.identity_file, "--repair")
+
+    assert (verified.status, repaired.status) == (1, 0)
+    assert path.read_bytes() == original
+
+
+def test_error_includes_the_hint_of_each_failed_store(main, offsite):
+    main.objects.close_folder("", StoreError("no bucket", next_step="Create the bucket."))
+    offsite.objects.close_folder("", StoreError("no key", next_step="Specify the key."))
+
+    with pytest.raises(StoreError) as raised:
+        read_catalog(with_copy(main, offsite))
+
+    assert "Store main: Create the bucket." in raised.value.next_step
+    assert "Store offsite: Specify the key." in raised.value.next_step

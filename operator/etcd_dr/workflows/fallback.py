@@ -26,6 +26,7 @@ from etcd_dr.errors import (
     StoreError,
     StoreUnreachable,
 )
+from etcd_dr.hints import hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import read_extended_marker
 
@@ -190,8 +191,16 @@ def _all_failed_error(failures: Sequence[tuple[Archive, EtcdDrError]], descripti
 
     decisive = max((error for _, error in failures), key=precedence)
     causes = "; ".join(f"store {store.name}: {error.message}" for store, error in failures)
+    stores_by_hint: dict[str, list[str]] = {}
+    for store, error in failures:
+        if error.next_step and isinstance(error, StoreError) and not isinstance(error, ObjectMissing):
+            stores_by_hint.setdefault(error.next_step, []).append(store.name)
+    next_step = decisive.next_step
+    if len(stores_by_hint) > 1:
+        steps = [f"Store {', '.join(names)}: {text}" for text, names in stores_by_hint.items()]
+        next_step = hint("Fix at least one of the stores.", *steps)
     combined = type(decisive)(
-        f"cannot read {description} from any store ({causes})", next_step=decisive.next_step, context=decisive.context
+        f"cannot read {description} from any store ({causes})", next_step=next_step, context=decisive.context
     )
     combined.__cause__ = decisive.__cause__
     return combined

@@ -7,17 +7,21 @@ other stores hold the same bytes.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from etcd_dr.domain.changes.change_log import Segment
+from etcd_dr.domain.copies.manifests import has_corrupted_manifest
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
-from etcd_dr.errors import Failure, ForeignCluster, ManifestInvalid, ObjectMissing, StoreError
+from etcd_dr.errors import Failure, ForeignCluster, ManifestInvalid, ObjectMissing, StoreDenied, StoreError
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, list_changes, read_stored_segment
+from etcd_dr.workflows.clusters import try_read_marker
 from etcd_dr.workflows.copies.changes import copy_changes
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome, CopyProblem
+from etcd_dr.workflows.copies.ownership import repair_marker
 from etcd_dr.workflows.copies.repair import repair_changes, repair_snapshot
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -81,6 +85,9 @@ class MultiStoreVerifier:
         """Replace the damaged objects that `verify` found, and check them again."""
         damaged_ids = store.damaged_ids
         try:
+            outcome = CopyOutcome()
+            repair_marker(sources, store.archive, outcome)
+            _add_repairs(store, outcome)
             for snapshot in self.snapshots:
                 if snapshot.summary.id in damaged_ids:
                     outcome = repair_snapshot(sources, store.archive, snapshot.id)
@@ -118,6 +125,11 @@ class MultiStoreVerifier:
         store.unreadable = [
             entry for entry in catalog.unreadable if self.everything or entry.name.partition("/")[0] in selected
         ]
+        store.unreadable += _check_marker(store.archive)
+        for snapshot in self.snapshots:
+            name = snapshot.summary.id
+            if name in stored and has_corrupted_manifest(stored[name], other=snapshot):
+                store.unreadable.append(UnreadableEntry(name, ManifestInvalid.code, "the manifest is corrupted"))
         unreadable_names = {entry.name for entry in store.unreadable}
         store.absent = [name for name in selected if name not in stored and name not in unreadable_names]
         dependencies = self.dependencies_for(store.archive)
@@ -157,6 +169,13 @@ class MultiStoreVerifier:
         if later := [time for time in times if time > self.snapshots[-1].taken_at]:
             segments = [segment for segment in segments if segment.name.since <= later[0]]
         return segments
+
+
+def _check_marker(archive: Archive) -> list[UnreadableEntry]:
+    with suppress(StoreDenied):  # The credentials may grant access only to the snapshots.
+        if (failure := try_read_marker(archive)[1]) is not None:
+            return [UnreadableEntry("cluster.json", failure.code, failure.message)]
+    return []
 
 
 def _verify_segments(store: StoreVerification, segments: Sequence[Segment]) -> None:
