@@ -226,6 +226,7 @@ def test_snapshot_is_copied_back_after_the_outage(operator: OperatorWithCopies) 
     second = operator.back_up()
 
     operator.stores["main"].faults.is_gone = False
+    operator.read_stores()
     operator.controller.check_schedule()
     operator.copy()
 

@@ -104,6 +104,8 @@ class ClusterController:
 
     def refresh(self) -> None:
         self.copy_loops.refresh()
+        if self._scope.is_main_bypassed:  # waiting for the main store would delay the next read of the copies
+            return
         with self._scope.job("catalogue"):
             self._scope.read_catalog()
             self._runs.update_next_run()
@@ -163,7 +165,8 @@ class ClusterController:
             # Read the catalog first. Otherwise, the sweep's listing would delay that read and the readiness probe.
             if not scope.state.store_read_attempted:
                 self.refresh()
-            self._runs.pruners[scope.main].sweep()
+            if not scope.is_main_bypassed:
+                self._runs.pruners[scope.main].sweep()
 
 
 def make_controllers(

@@ -135,12 +135,12 @@ class SnapshotRunner:
         return snapshot
 
     def _with_failover(self, save: Callable[[StoreScope], _ResultT]) -> _ResultT:
-        """Call `save` with the main store, then with each copy until a store works.
+        """Call `save` with each store in the failover order until a store works.
 
         If no store works, the main store's error is raised.
         """
         scope = self._scope
-        errors = []
+        errors = {}
         for store in scope.failover_order():
             try:
                 return save(store)
@@ -151,8 +151,8 @@ class SnapshotRunner:
                     store.report_write_failure("snapshot", error)
                 else:  # the failed read is already published
                     log_failure(scope.context.events, "catalogue.failed", error, level="error", **store.labels)
-                errors.append(error)
-        raise errors[0]
+                errors[store] = error
+        raise errors[scope.main]
 
     def drill_on_demand(self, term: Term, origin: SnapshotRunOrigin, *, selector: str) -> DrillOutcome:
         """Run a restore drill on the selected snapshot.

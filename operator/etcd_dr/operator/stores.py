@@ -16,7 +16,7 @@ from etcd_dr.domain.operator.leader_status import digest_store_contents
 from etcd_dr.domain.recovery.status import MonitoredRecovery
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
-from etcd_dr.errors import Cancelled, EtcdDrError, Failure, StoreError
+from etcd_dr.errors import Cancelled, EtcdDrError, Failure, StoreError, StoreUnreachable
 from etcd_dr.operator.logs import log_failure, wrap_error
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.workflows.archive import Archive
@@ -35,6 +35,8 @@ class StoreScope:
     archive: Archive
     policy: RetentionPolicy
     arbiter: SlotArbiter | None
+    has_alternatives: bool
+    """Whether the cluster has other stores."""
     has_change_log: bool
     read_fields: Callable[[StoreScope, Catalog], Mapping[str, Any]]
     """Reads further `ClusterState` fields together with the catalog. An error counts as a failed read."""
@@ -60,6 +62,7 @@ class StoreScope:
         self._sequence = count(1)
         self._read_lock = Lock()
         self._last_read_number = 0
+        self._outage: StoreUnreachable | None = None
         self._condition_lock = Lock()
         self._write_failures: dict[str, Failure] = {}
 
@@ -74,18 +77,24 @@ class StoreScope:
         """Read, cache and return this store's own catalog.
 
         Concurrent callers can share a read, but a read that is already in progress is not reused, because it may be
-        stale.
+        stale. If that read cannot reach the store and there are other stores, the waiting callers fail with its error
+        instead of timing out one after another.
         """
+        earlier_outage = self._outage
         call_number = next(self._sequence)
         with self._read_lock:
             if self.condition.catalog is not None and self._last_read_number > call_number:
                 return self.condition.catalog
+            if self._outage is not None and self._outage is not earlier_outage:
+                raise self._outage
             read_number = next(self._sequence)
             self.reading_since = self.archive.context.clock.now()
             fields: Mapping[str, Any] = {}
             try:
                 catalog, fields = self._read()
             except EtcdDrError as error:
+                if self.has_alternatives and isinstance(error, StoreUnreachable):
+                    self._outage = error
                 self._set(read_failure=Failure.of(error))
                 raise
             finally:

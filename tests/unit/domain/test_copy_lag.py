@@ -53,3 +53,14 @@ def test_change_log_lag_grows_with_time_only_for_a_failing_store(failure: Failur
 
     assert measure_copy_lag(copy, [main, copy], now=NOW) == timedelta(minutes=minutes)
     assert measure_copy_lag(main, [main, copy], now=NOW) == timedelta(0)
+
+
+@pytest.mark.parametrize(("log_age", "is_lagging"), [(HOUR + timedelta(minutes=1), True), (3 * HOUR, False)])
+def test_missing_change_log_is_not_a_lag_if_it_ended_long_before_the_newest_snapshot(
+    log_age: timedelta, is_lagging: bool
+) -> None:
+    main = replace(store("main", OLD), changes_until=NOW - log_age, read_failure=UNREACHABLE)
+
+    lag = measure_copy_lag(store("copy", NEW), [main], now=NOW, monitored_since=NOW - 24 * HOUR)
+
+    assert bool(lag) is is_lagging

@@ -98,6 +98,10 @@ def _change_log_lag(
     latest = max((other.changes_until for other in others if other.changes_until is not None), default=None)
     if latest is None or (store.changes_until is not None and store.changes_until >= latest):
         return timedelta(0)
+    if store.changes_until is None and any(
+        snapshot.taken_at - latest > MAX_COPY_LAG for snapshot in _usable_snapshots(store, now)
+    ):
+        return timedelta(0)  # recording stopped long ago, and an unreachable or locked store cannot prune its log
     # A working store may have caught up since it was last read, so only the observed difference counts.
     end = latest if store.failure is None else now
     return max(end - (store.changes_until or min(monitored_since, latest)), _MIN_LAG)
