@@ -24,6 +24,7 @@ from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.web.api import cluster_document
 from etcd_dr.workflows.changes.read import list_changes
+from etcd_dr.workflows.clusters import MARKER_EXTENSION_PREFIX
 from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
 from fakes.leadership import FakeLeadership
@@ -312,6 +313,19 @@ def test_store_of_another_cluster_is_left_unchanged(operator: OperatorWithCopies
     assert offsite.keys == keys
     assert operator.snapshot_ids("vault") == [newest]
     assert ("copy.unreadable", "offsite") in operator.store_findings()
+
+
+def test_copy_is_not_foreign_if_a_marker_extension_has_the_cluster_id(operator: OperatorWithCopies) -> None:
+    operator.back_up()
+    marker = operator.scope.main.marker
+    extension = marker.replace(etcd_cluster_ids=("1234", *marker.etcd_cluster_ids))
+    offsite = operator.stores["offsite"]
+    offsite.plant(operator.layout.marker, canonical_json(marker.replace(etcd_cluster_ids=("1234",))))
+    offsite.plant(f"{operator.layout.root}{MARKER_EXTENSION_PREFIX}1.json", canonical_json(extension))
+
+    operator.read_stores()
+
+    assert operator.store_findings() == set()
 
 
 def test_each_store_applies_its_own_retention(operator: OperatorWithCopies) -> None:

@@ -165,7 +165,8 @@ class ClusterController:
             # Read the catalog first. Otherwise, the sweep's listing would delay that read and the readiness probe.
             if not scope.state.store_read_attempted:
                 self.refresh()
-            if not scope.is_main_bypassed:
+            # A failed sweep would be reported for hours after the outage has ended.
+            if not scope.has_copies or scope.main in scope.readable_stores:
                 self._runs.pruners[scope.main].sweep()
 
 

@@ -21,7 +21,7 @@ from etcd_dr.operator.logs import log_failure, wrap_error
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes
-from etcd_dr.workflows.clusters import try_read_marker
+from etcd_dr.workflows.clusters import try_read_marker, with_marker_extensions
 from etcd_dr.workflows.journal.status import RecoveryMonitor
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.slots import SlotArbiter
@@ -158,7 +158,8 @@ class StoreScope:
     def _read(self) -> tuple[Catalog, Mapping[str, Any]]:
         clock = self.archive.context.clock
         catalog = read_catalog(self.archive, extends_index=True)
-        self.marker, self.marker_failure = try_read_marker(self.archive)
+        marker, self.marker_failure = try_read_marker(self.archive)
+        self.marker = with_marker_extensions(self.archive, marker) if self.has_alternatives else marker
         fields = self.read_fields(self, catalog)
         self.recovery = self._monitor.poll(now=clock.now())
         catalog = replace(catalog, recovered=self._monitor.recovered)
