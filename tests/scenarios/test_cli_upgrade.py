@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
@@ -303,3 +304,20 @@ def test_mistyped_words_are_told_before_anybody_is_asked(shell: Shell, words: st
     done = shell(*words.split())
 
     assert (done.status, done.out, says in done.err, shell.cluster.calls) == (status, "", True, [])
+
+
+def test_rollback_snapshot_is_copied_with_its_pin(shell: Shell, tmp_path: Path) -> None:
+    names = ("main", "offsite")
+    for name in names:
+        (tmp_path / name).mkdir()
+    cluster = {"name": "prod", "etcd": {"endpoints": shell.cluster.endpoints}}
+    config = {
+        "clusters": [{**cluster, "store": "main", "copies": [{"store": "offsite"}]}],
+        "stores": [{"name": name, "directory": {"path": str(tmp_path / name)}} for name in names],
+        "encryption": {"enabled": False},
+    }
+    (tmp_path / "etcd-dr.yaml").write_text(json.dumps(config))
+
+    shell("check", "--to", "3.6", "--keep", has_store=False)
+
+    assert "rollback snapshot: " in shell("status", "--store", "offsite", has_store=False).out

@@ -17,7 +17,8 @@ from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config import RESERVED_VARIABLES
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.errors import StoreFull
+from etcd_dr.errors import StoreError, StoreFull
+from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive
@@ -169,6 +170,18 @@ def open_cluster(
         for store_archive in archive.per_store:
             if store_archive.cache.has_changed_snapshots:
                 update_index(store_archive)
+
+
+@contextmanager
+def suggest_copies(target: Target) -> Iterator[None]:
+    """Point to the cluster's copies if a step that requires the main store cannot use that store."""
+    try:
+        yield
+    except StoreError as error:
+        if target.copies:
+            flags = " or ".join(f"--store {copy.name}" for copy in target.copies)
+            error.next_step = hint(error.next_step, f"To use a copy instead of the main store, add {flags}.")
+        raise
 
 
 def _with_shared_availability(invocation: Invocation, archive: Archive) -> Archive:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 from dataclasses import replace
 
-from etcd_dr.cli.cluster_access import open_cluster
+from etcd_dr.cli.cluster_access import open_cluster, suggest_copies
 from etcd_dr.cli.health import SnapshotFactsReader
 from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.output import OutputFormat, Page, Table, draw, hint_cell, key_value_table, table
@@ -66,7 +66,8 @@ def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int
         defragmenter = Defragmenter(
             maintenance_ports(target, context, archive, snapshot_facts), by=whoami(), when_needed=options.when_needed
         )
-        plan = defragmenter.plan()
+        with suggest_copies(target):
+            plan = defragmenter.plan()
         blocker = plan.blocker
         if invocation.output is OutputFormat.TABLE and plan.members:
             draw(invocation.screen, _plan_table(plan), "")

@@ -20,6 +20,7 @@ from etcd_dr.cli.objects.options import is_data_directory
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, Table, hint_block, hint_cell, key_value_table, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import NoProgress
+from etcd_dr.cli.snapshots.copying import copy_between_stores, raise_if_copying_was_cancelled
 from etcd_dr.cli.snapshots.drill import CHECK_RESULT_CELLS
 from etcd_dr.cli.snapshots.selection import parse_choice, read_trusted_catalog, resolve_snapshot
 from etcd_dr.commands import RestorePointOptions, UpgradeBackCommand, UpgradeCheckCommand, UpgradeRehearseCommand
@@ -181,6 +182,7 @@ def check(invocation: Invocation, options: UpgradeCheckCommand) -> int:
             )
             if access is not None:
                 report = _take_rollback_snapshot(inspection, report)
+                raise_if_copying_was_cancelled(copy_between_stores(invocation, access))
         seconds = context.clock.monotonic() - started_at
     report = replace(report, findings=complete_finding_hints(invocation, report.findings), seconds=seconds)
     invocation.print_result(UpgradeCheckDocument.of(report), lambda: upgrade_page(invocation, report))

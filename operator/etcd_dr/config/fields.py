@@ -212,7 +212,7 @@ def _to_named_entries(value: Mapping[object, object], annotation: object) -> obj
     section = next(filter(_is_section, get_args(annotation)), None)
     keys = set(cast("type[Section]", section).model_fields) if section is not None else set()
     if "name" not in keys:
-        return value
+        return (value,) if keys & value.keys() else value
     if keys & value.keys() and not all(isinstance(entry, Mapping) and entry.keys() <= keys for entry in value.values()):
         return (value,)
     if not all(isinstance(entry, Mapping) for entry in value.values()):

@@ -524,13 +524,17 @@ def _with_store(
         error_type = UsageError if source == "--store" else ConfigError
         raise error_type(str(error), subject=source) from error
     ambiguity_error = StoreMisconfigured(resolved.ambiguity, subject=f"{source} {text}", next_step=resolved.next_step)
+    notes = [f"{source}: {resolved.note}"] if resolved.note else []
     if target.copies:
+        if source == STORE_VARIABLE:
+            names = ", ".join(store.name for store in target.stores)
+            notes.append(f"{source} selects a single store. To use all stores ({names}), unset the variable.")
         target = _select_one_store(target, resolved.folder_of[0] if resolved.folder_of else resolved.section)
     return target.replace(
         store=resolved.section,
         store_doubt=ambiguity_error if resolved.ambiguity else None,
         folder_of=resolved.folder_of,
-        notes=(*target.notes, *([f"{source}: {resolved.note}"] if resolved.note else [])),
+        notes=(*target.notes, *notes),
     )
 
 

@@ -160,7 +160,7 @@ def _descend(container: object, part: str, *, name: str, child_type: type[list[A
         if part == str(len(container)) and (not container or not isinstance(container[0], dict)):
             container.append(child_type())
         for index, item in enumerate(container):
-            if part == str(index) or (isinstance(item, dict) and _to_variable_segment(item.get("name")) == part):
+            if part == str(index) or (isinstance(item, dict) and _to_variable_segment(_entry_name(item)) == part):
                 return item
         raise _no_such_entry_error(name)
     if not isinstance(container, dict):
@@ -168,6 +168,10 @@ def _descend(container: object, part: str, *, name: str, child_type: type[list[A
     if container.get(part) is None:
         container[part] = child_type()
     return container[part]
+
+
+def _entry_name(entry: Mapping[str, object]) -> object:
+    return entry.get("name", entry.get("store"))  # An entry of `copies` has the name of its store.
 
 
 def _to_variable_segment(item_name: object) -> str:

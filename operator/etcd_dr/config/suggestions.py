@@ -20,7 +20,7 @@ from typing import Any, cast, get_args
 import yaml
 from pydantic import BaseModel, ValidationError
 
-from etcd_dr.config.fields import CONFIG_DIRECTORY, CorrectableValue, accepted_types
+from etcd_dr.config.fields import CONFIG_DIRECTORY, CorrectableValue, EnvironmentString, accepted_types
 from etcd_dr.config.model import Config
 from etcd_dr.config.stores import StoreSection, parse_store_url
 from etcd_dr.config.stores.bucket import BucketSection
@@ -49,6 +49,7 @@ _KEY_SYNONYMS = {
     "endpoint": "url host server",
     "azure": "az abs azblob azure_blob",
     "gcs": "gs gcp google",
+    "store": "name",
     "container": "bucket container_name",
     "account": "account_name storage_account",
     "path_style": "s3_force_path_style use_path_style",
@@ -84,6 +85,8 @@ def _format_error(key_path: str, message: str, document: object, *, missing: Seq
     display_parts = []
     for part in parts:
         document = _get_child(document, part)
+        if isinstance(document, EnvironmentString):
+            document = str(document)  # PyYAML cannot dump a subclass of str.
         name = document.get("name") if part.isdigit() and isinstance(document, dict) else None
         display_parts.append(name if isinstance(name, str) and is_cluster_name(name) else part)
     if message == UNKNOWN_KEY and (suggestion := _suggest_key(parts, missing)):

@@ -78,8 +78,7 @@ def _resolve_destination(invocation: Invocation, access: ClusterAccess, text: st
     except ValueError as error:
         raise UsageError(str(error), subject="--to") from error
     if resolved.ambiguity:
-        names = f"The configured stores are: {', '.join(store.name for store in configured)}." if configured else ""
-        raise StoreMisconfigured(resolved.ambiguity, subject=f"--to {text}", next_step=hint(resolved.next_step, names))
+        raise StoreMisconfigured(resolved.ambiguity, subject=f"--to {text}", next_step=resolved.next_step)
     if resolved.note:
         invocation.note(f"note: --to: {resolved.note}")
     section, cluster = resolved.folder_of or (resolved.section, access.cluster)

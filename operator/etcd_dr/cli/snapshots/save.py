@@ -123,6 +123,9 @@ def save(invocation: Invocation, options: SnapshotSaveCommand) -> int:
             if destination.access.archive.copies:
                 return _save_and_copy(invocation, destination.access, save_to, no_copy=options.no_copy)
             result = save_to(destination)
+            skipped = ", ".join(store.name for store in destination.access.target.unselected_stores)
+            if skipped and invocation.options.store and destination.file is None:
+                invocation.note(f"note: the snapshot was not copied to {skipped}. To use all stores, omit --store.")
     invocation.print_result(result.document, result.page)
     return result.exit_status
 

@@ -46,6 +46,7 @@ COMMAND_LINE_STORE_NAME = "command-line"
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):")
 _BUCKET_URL = re.compile(r"s3:|az://|gs://", re.IGNORECASE)
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/.*)?")
+_CONNECTION_STRING = re.compile(r"(^|;)(AccountKey|SharedAccessSignature)=")
 _VARIABLE = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})")
 
 
@@ -161,6 +162,10 @@ def resolve_store(text: str, *, configured_stores: Sequence[StoreSection] = ()) 
     location = text.strip(STRAY_CHARACTERS)
     if not location or "\0" in text:
         raise ValueError("the store name or URL is empty or invalid")
+    if _CONNECTION_STRING.search(location):  # An error about a missing directory would print the key.
+        raise ValueError(
+            "a connection string is not a store URL; set AZURE_STORAGE_CONNECTION_STRING, and use az://CONTAINER/PREFIX"
+        )
     scheme = _SCHEME.match(location)
     if scheme is None or (is_directory(location) and not _BUCKET_URL.match(location)):
         return _resolve_path(text, location, configured_stores=configured_stores)
@@ -233,12 +238,14 @@ def _resolve_path(text: str, location: str, *, configured_stores: Sequence[Store
         )
     if exists(location) or not _BUCKET.fullmatch(location):
         return ResolvedStore(section, folder_of=_find_parent_store(section))
+    names = ", ".join(store.name for store in configured_stores)
+    configured = f"The configured stores are: {names}. " if names else ""
     return ResolvedStore(
         section,
         ambiguity=f"the store is ambiguous: the directory ./{location} does not exist, and the name could also refer "
         "to "
         f"the bucket s3://{location}",
-        next_step=f"To use the bucket, specify s3://{location} (az:// for Azure, gs:// for Google Cloud). "
+        next_step=f"{configured}To use the bucket, specify s3://{location} (az:// for Azure, gs:// for Google Cloud). "
         f"To use the directory, create it and specify ./{location}.",
     )
 

@@ -54,6 +54,13 @@ class GcsSection(BucketSection):
     def _strip_stray_characters(cls, value: object) -> object:
         return value.strip(STRAY_CHARACTERS) if isinstance(value, str) else value
 
+    @field_validator("credentials_file", mode="before")
+    @classmethod
+    def _reject_inline_key(cls, value: object) -> object:
+        if isinstance(value, str) and value.lstrip(STRAY_CHARACTERS).startswith("{"):
+            raise ValueError("must be the path of a file, not the key itself")
+        return value
+
     @field_validator("bucket")
     @classmethod
     def _check_bucket_name(cls, text: str) -> str:
