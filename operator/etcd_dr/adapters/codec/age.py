@@ -460,20 +460,21 @@ class _PyrageStreams:
         self._unread = memoryview(b"")
         self._failures: list[BaseException] = []
         self._write = write
-        read_calls = self._guard(self._read)
-        write_calls = self._guard(self._write_output)
-        self.reader = SimpleNamespace(read=read_calls.send)
-        # `flush()` resumes the generator with None, which the generator ignores.
-        self.writer = SimpleNamespace(write=write_calls.send, flush=write_calls.__next__)
 
     def run(self, function: Callable[..., object], keys: Sequence[AgeRecipient | AgeIdentity]) -> Exception | None:
         """Call a pyrage streaming function and return its error, or None on success.
 
         Exceptions from the read and write callbacks are re-raised instead of returned.
         """
+        # As attributes, the callbacks would form a reference cycle that keeps the input and output in memory.
+        read_calls = self._guard(self._read)
+        write_calls = self._guard(self._write_output)
+        reader = SimpleNamespace(read=read_calls.send)
+        # `flush()` resumes the generator with None, which the generator ignores.
+        writer = SimpleNamespace(write=write_calls.send, flush=write_calls.__next__)
         failure: Exception | None = None
         try:
-            function(self.reader, self.writer, [key.handle for key in keys])
+            function(reader, writer, [key.handle for key in keys])
         except (pyrage.EncryptError, pyrage.DecryptError, OSError) as error:
             failure = error
         if self._failures:
