@@ -20,11 +20,16 @@ from typing import Any
 import pytest
 import yaml
 
+from cloud_environment import NO_CLOUD_ACCESS
+from etcd_dr.config.stores import StoreSection
+from etcd_dr.wiring import open_store
 from real.chart_rig import CHART, PODS
+from real.kubeadm.emulators import azure_container_for, gcs_bucket_for
 from real.kubeadm.machines import CommandFailed, wait_for
 from real.kubeadm.pods import KEEPER_IMAGE, EtcdSet
 from real.kubeadm.store import WeedBeside
 from real.recovery_parts import DYING
+from real.store_settings import system_context
 from rows import bend, rows
 from tools.image_archive import build_from_checkout
 
@@ -302,7 +307,9 @@ def test_deleted_namespace_comes_back_on_its_volumes(story: Callable[..., Story]
 
 
 @contextlib.contextmanager
-def operator_for(etcd: EtcdSet, helm: Path) -> Iterator[Callable[..., str]]:
+def operator_for(
+    etcd: EtcdSet, helm: Path, *, edit_values: Callable[[Any], None] | None = None
+) -> Iterator[Callable[..., str]]:
     """Install the chart's example for this set and the laptop's bucket; lend kubectl for its namespace."""
     cluster, image, own = etcd.cluster, "rig.invalid/etcd-dr", etcd.directory
     values, laptop = yaml.safe_load(PODS.read_text()), json.loads(etcd.config.read_text())
@@ -315,6 +322,8 @@ def operator_for(etcd: EtcdSet, helm: Path) -> Iterator[Callable[..., str]]:
     values["statefulSets"]["secrets"] = ["etcd-client-tls", "etcd-server-tls"]
     values["recovery"] |= {"bind": True, "identitySecretName": "etcd-dr-store"}
     values["recovery"] |= {"volume": {"size": "1Gi", "storageClassName": etcd.namespace}}
+    if edit_values is not None:
+        edit_values(values)
     (own / "values.json").write_text(json.dumps(values | {"image": {"repository": image, "tag": "test"}}))
     files = {"access-key": "access-key", "secret-key": "secret-key", "identity.txt": "key"}
     cluster.make_secret("etcd-dr-store", {name: (own / file).read_bytes() for name, file in files.items()})
@@ -328,6 +337,7 @@ def operator_for(etcd: EtcdSet, helm: Path) -> Iterator[Callable[..., str]]:
         yield partial(cluster.kubectl, "--namespace=kube-system", seconds=900)
     finally:
         release("uninstall", "etcd-dr")
+        cluster.kubectl("--namespace=kube-system", "delete", "secret", "etcd-dr-store")
 
 
 @pytest.mark.matrix
@@ -362,3 +372,111 @@ def test_operator_in_a_pod_restores_what_was_approved_though_its_pod_is_deleted(
 
             told.kept, told.client.pauses = told.saved, False
             told.is_whole()
+
+
+def configure_copy(etcd, main, **copy_settings):
+    config = etcd.use_bucket(main)
+    config["stores"].append({"name": "offsite", **copy_settings})
+    config["clusters"][0]["copies"] = [{"store": "offsite"}]
+    config["clusters"][0]["control_plane"]["pods"] |= {"image": "rig.invalid/etcd-dr:test", "job_from_bytes": 0}
+    etcd.config.write_text(json.dumps(config, default=str))
+
+
+def lose_all_volumes(story):
+    story.stop()
+    story.lose(*story.etcd.pods)
+    story.begin_anew(3)
+    story.kept = story.saved
+
+
+def assert_restored_by_jobs(story):
+    story.client.pauses = False
+    story.is_whole()
+    section = StoreSection(**json.loads(story.etcd.config.read_text())["stores"][1])
+    context = system_context()
+    with story.etcd.cluster.network.entered(), contextlib.closing(open_store(section, context, None)) as copy:
+        keys = [entry.key for entry in copy.list("v1/shop/recoveries/") if entry.key.endswith(".json")]
+        facts = [json.loads(copy.get(key, limit_bytes=1 << 20)).get("facts", {}) for key in keys]
+    transfers = [fact for fact in facts if "through" in fact]
+    assert [transfer["through"] for transfer in transfers] == ["job"] * 3, transfers
+
+
+@pytest.mark.matrix
+def test_etcdrecovery_restores_with_jobs_from_an_azure_copy_after_the_main_store_is_lost(pods_set, stock_program):
+    etcd = pods_set(reclaim="Delete")
+    network = etcd.cluster.network
+    with (
+        WeedBeside(etcd.directory / "weed", network) as main,
+        azure_container_for(network, stock_program("azurite-blob"), etcd.directory / "azure") as container,
+    ):
+        configure_copy(etcd, main, azure=container)
+        story = Story(etcd)
+        etcd.cluster.make_secret("offsite", {"account-key": Path(container.pop("account_key_file")).read_bytes()})
+
+        def add_copy(values):
+            values["config"]["stores"].append({"name": "offsite", "azure": container})
+            values["storeCredentials"]["stores"] = {"offsite": {"secretName": "offsite"}}
+            values["env"] = [{"name": name, "value": value} for name, value in NO_CLOUD_ACCESS.items()]
+
+        with operator_for(etcd, stock_program("helm"), edit_values=add_copy) as kubectl:
+
+            def status_in(phase):
+                status = json.loads(kubectl("get", "erec/from-copy", "-o", "json")).get("status", {})
+                assert status.get("phase") not in ("Blocked", "Failed", "Refused"), json.dumps(status)
+                return status if status.get("phase") == phase else None
+
+            main.kill()
+            lose_all_volumes(story)
+
+            resource = {"apiVersion": "etcd-dr.io/v1alpha1", "kind": "EtcdRecovery", "metadata": {"name": "from-copy"}}
+            resource["spec"] = {"cluster": "shop", "hold": True, "rollBack": True}
+            kubectl("create", "-f-", said=json.dumps(resource))
+            wait_for("the plan", partial(status_in, "AwaitingApproval"), seconds=600, every=2)
+            proposal = status_in("AwaitingApproval")
+            approval = {"spec": {"approved": proposal["plan"]["digest"]}}
+            kubectl("patch", "erec/from-copy", "--type=merge", "--patch", json.dumps(approval))
+            wait_for("the recovery", partial(status_in, "Completed"), seconds=900, every=2)
+
+            assert_restored_by_jobs(story)
+            assert "may hold newer data" in json.dumps(proposal)
+
+
+@pytest.mark.matrix
+def test_jobs_fetch_from_a_gcs_copy_after_the_main_store_is_lost(pods_set, stock_program):
+    etcd = pods_set(reclaim="Delete")
+    network = etcd.cluster.network
+    image = build_from_checkout(
+        etcd.directory / "image.tar", name="rig.invalid/etcd-dr:test", environ=os.environ, etcd=[etcd.programs.etcdutl]
+    )
+    etcd.cluster.import_image("cp1", image)
+    with gcs_bucket_for(network, stock_program("fake-gcs-server"), etcd.directory / "gcs") as bucket:
+        with WeedBeside(etcd.directory / "weed", network) as main:
+            configure_copy(etcd, main, gcs=bucket)
+            story = Story(etcd)
+        lose_all_volumes(story)
+
+        story.dr("restore", "--roll-back", "--yes")
+
+        assert_restored_by_jobs(story)
+
+
+@pytest.mark.matrix
+def test_set_is_restored_from_the_url_of_a_copy_without_a_configuration(pods_set, stock_program):
+    etcd = pods_set(reclaim="Delete")
+    network = etcd.cluster.network
+    with azure_container_for(network, stock_program("azurite-blob"), etcd.directory / "azure") as container:
+        with WeedBeside(etcd.directory / "weed", network) as main:
+            configure_copy(etcd, main, azure=container)
+            story = Story(etcd)
+        lose_all_volumes(story)
+        etcd.config.unlink()
+        key = Path(container["account_key_file"]).read_text().strip()
+        variables = [f"ETCD_DR_PODS_KEEPER_IMAGE={KEEPER_IMAGE}", f"AZURE_STORAGE_KEY={key}"]
+        program = ["env", "-u", "ETCD_DR_CONFIG", *variables, f"{sys.prefix}/bin/etcd-dr"]
+        flags = ["--statefulset", f"{etcd.namespace}/etcd", "--store", f"az://copies?endpoint={container['endpoint']}"]
+
+        result = etcd.run("restore", *flags, "--identity", "key", "--roll-back", "--yes", program=program)
+
+        assert result.returncode == 0, result.stderr
+        story.client.pauses = False
+        story.is_whole()

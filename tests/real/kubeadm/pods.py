@@ -28,6 +28,7 @@ from typing import Any, Self
 
 import yaml
 
+from cloud_environment import NO_CLOUD_ACCESS
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Network, finished, wait_for
 from real.kubeadm.store import WeedBeside
@@ -222,7 +223,7 @@ class EtcdSet:
     def run(self, *words: str | Path, program: Sequence[str] = ()) -> subprocess.CompletedProcess[str]:
         """Run our command beside the node, whatever comes of it; or a `program` that stands in for it."""
         environ = {"PATH": f"{self.programs.etcd.parent}:{os.environ['PATH']}", "HOME": str(self.directory)}
-        environ |= {"KUBECONFIG": str(self.kubeconfig), "ETCD_DR_CONFIG": str(self.config)}
+        environ |= {"KUBECONFIG": str(self.kubeconfig), "ETCD_DR_CONFIG": str(self.config), **NO_CLOUD_ACCESS}
         command = [*self.cluster.network.enter, *(program or [Path(sys.prefix) / "bin" / "etcd-dr"]), *words]
         return subprocess.run(command, env=environ, cwd=self.directory, capture_output=True, text=True, check=False)
 
