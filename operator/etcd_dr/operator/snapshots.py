@@ -365,7 +365,10 @@ class SnapshotRunner:
         scope.count("copy_failovers", store=store.name)
         scope.try_read_catalog(store)
         self._failovers += 1
-        if self._failovers % _FAILURES_BEFORE_STEP_DOWN == 0:
+        # Stepping down discards the buffered changes, and etcd may have compacted them already.
+        recording = scope.state.recording
+        has_buffered_changes = recording is not None and recording.waiting_bytes > 0
+        if self._failovers % _FAILURES_BEFORE_STEP_DOWN == 0 and not has_buffered_changes:
             scope.leadership.step_down(scope.cluster)
 
     def _is_store_fault(self, store: StoreScope, error: EtcdDrError) -> bool:
