@@ -98,6 +98,7 @@ class StoreCopier:
         if self._cancellation.is_cancelled:
             self._snapshots.inputs = None
             self.store.forget_leader_results()
+            self._verifier.is_entire_log_due = True
             return
         self._run_if_due(self._snapshots, self._digests(), self._copy_snapshots)
         # The change log determines which base snapshots are kept, so it must be copied before pruning.

@@ -19,6 +19,7 @@ from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.stores import StoreScope
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import list_segments_to_verify
 from etcd_dr.workflows.copies.objects import path_of
 from etcd_dr.workflows.copies.outcome import CopyOutcome, CopyProblem
 from etcd_dr.workflows.copies.repair import repair_changes, repair_snapshot
@@ -36,19 +37,24 @@ class StoreVerifier:
         self._run_number = scope.now().toordinal()  # a restart must not always select the same segments
         self._damaged_snapshots: set[str] = set()
         self._damaged_segments: set[str] = set()
+        self.is_entire_log_due = True
+        """Whether the next run verifies all segments, to find the damage that only an earlier leader knew about."""
 
     def run(self, cancellation: Cancellation) -> None:
         scope = self._scope
         store = self._store
         with scope.job("verification", store):
             stored = scope.read_catalog(store).snapshots
-            for snapshot in choose_for_reverification(stored, fraction=scope.verified_fraction, now=scope.now()):
-                self._verify(snapshot, cancellation)
-            rebuild_index(store.archive)
-            scope.read_catalog(store)
-            if scope.has_copies:
-                self._repair_snapshots(cancellation)
-                self._repair_changes(cancellation)
+            try:
+                for snapshot in choose_for_reverification(stored, fraction=scope.verified_fraction, now=scope.now()):
+                    self._verify(snapshot, cancellation)
+                rebuild_index(store.archive)
+                scope.read_catalog(store)
+                if scope.has_copies:
+                    self._repair_snapshots(cancellation)
+            finally:  # a recurring error, such as a full store, must not hide damage to the change log
+                if scope.has_copies and store.segments is not None and not cancellation.is_cancelled:
+                    self._repair_changes(cancellation)
 
     def _verify(self, snapshot: Snapshot, cancellation: Cancellation) -> None:
         scope = self._scope
@@ -83,7 +89,11 @@ class StoreVerifier:
 
     def _repair_changes(self, cancellation: Cancellation) -> None:
         self._run_number += 1
-        segments = [segment for segment in self._store.segments or () if self._is_due(segment)]
+        segments = list_segments_to_verify(self._store.cancellable(cancellation))
+        if not self.is_entire_log_due:
+            trusted = set(self._store.segments or ())
+            segments = [segment for segment in segments if segment not in trusted or self._is_due(segment)]
+        self.is_entire_log_due = False  # even if this run fails, because an unreliable store may never complete it
         # Verify without sources first, so that the damage is reported even if the store rejects every write.
         self._set_damaged_segments(repair_changes((), self._store.cancellable(cancellation), segments).problems)
         if damaged := [segment for segment in segments if self._path(segment) in self._damaged_segments]:

@@ -31,10 +31,11 @@ from etcd_dr.domain.changes.retention import redundant_segments
 from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, MAX_SYNCED_CLOCK_SKEW, describe_future_time, is_in_future
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.signatures import SignedRecord
+from etcd_dr.domain.signatures import SignatureStatus, SignedRecord
 from etcd_dr.errors import (
     EtcdDrError,
     ManifestInvalid,
+    ManifestVersionUnknown,
     ObjectMissing,
     SnapshotDamaged,
     SnapshotNotVouched,
@@ -94,6 +95,38 @@ def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -
     """List trusted segments, including redundant ones. Raises StoreError if no store can be listed."""
     if archive.copies:
         return _list_all_stores(archive, base_snapshot_id)
+    return _trusted_segments(archive, _list_entries(archive, base_snapshot_id))
+
+
+def list_segments_to_verify(archive: Archive) -> list[Segment]:
+    """List one store's trusted segments, and the segments that `list_changes` omits because of a damaged header."""
+    archive.require_single_store()
+    listed = _list_entries(archive, None)
+    trusted = set(_trusted_segments(archive, listed))
+    return [segment for _, segment in listed if segment in trusted or _has_damaged_header(archive, segment)]
+
+
+def _has_damaged_header(archive: Archive, segment: Segment) -> bool:
+    """Return whether a header is invalid or unreadable. A missing signature or an unknown signer is not damage."""
+    archive.context.raise_if_cancelled()
+    key = segment.key(archive.layout)
+    try:
+        with _store_errors_as_damage(
+            archive.store.url(key), passthrough=(ObjectMissing, StoreUnreachable, StoreDenied)
+        ):
+            head = read_object_start(archive.store, key, max_bytes=MAX_HEADER_BYTES + 1)
+        _verify_header(archive, segment, head)
+    except (ObjectMissing, StoreDenied, ManifestVersionUnknown):
+        return False
+    except SnapshotNotVouched:
+        header = LoadedRecord(archive, SegmentRecord, key, head.partition(b"\n")[0])
+        return header.signature.status is SignatureStatus.BROKEN
+    except (SnapshotDamaged, ManifestInvalid):
+        return True
+    return False
+
+
+def _list_entries(archive: Archive, base_snapshot_id: SnapshotId | None) -> list[tuple[StoreEntry, Segment]]:
     store = archive.store
     layout = archive.layout
     folder = layout.changes if base_snapshot_id is None else layout.recording(base_snapshot_id)
@@ -116,7 +149,11 @@ def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -
             continue
         if segment.name.until.year < MAXYEAR:  # Avoid an overflow when a second is added to the time.
             listed.append((entry, segment))
-    if not store.signatures.are_required or not listed:
+    return listed
+
+
+def _trusted_segments(archive: Archive, listed: Sequence[tuple[StoreEntry, Segment]]) -> list[Segment]:
+    if not archive.store.signatures.are_required or not listed:
         return [segment for _, segment in listed]
     return _ListingVerifier(archive, listed).trusted_segments()
 

@@ -17,7 +17,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import Failure, ForeignCluster, ManifestInvalid, ObjectMissing, StoreDenied, StoreError
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, list_changes, read_stored_segment
+from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, list_segments_to_verify, read_stored_segment
 from etcd_dr.workflows.clusters import try_read_marker
 from etcd_dr.workflows.copies.changes import copy_changes
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome, CopyProblem
@@ -98,7 +98,8 @@ class MultiStoreVerifier:
                 _add_repairs(store, repair_changes(sources, store.archive, segments))
                 # The listing is repeated because a repair can change a segment's size.
                 names = {segment.name for segment in segments}
-                _verify_segments(store, [segment for segment in list_changes(store.archive) if segment.name in names])
+                listed = list_segments_to_verify(store.archive)
+                _verify_segments(store, [segment for segment in listed if segment.name in names])
             self._verify_snapshots(store)
         except _STORE_FAILURES as error:
             store.failure = Failure.of(error)
@@ -160,7 +161,7 @@ class MultiStoreVerifier:
 
     def _select_segments(self, archive: Archive, catalog: Catalog) -> list[Segment]:
         """Return the segments between the snapshots that precede and follow the selection."""
-        segments = list_changes(archive)
+        segments = list_segments_to_verify(archive)
         if self.everything:
             return segments
         times = [snapshot.taken_at for snapshot in catalog.snapshots]
