@@ -14,6 +14,7 @@ from typing import Any
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment
 from etcd_dr.domain.copies.catalog import combine_catalogs
+from etcd_dr.domain.copies.foreign import OwnerEvidence, is_foreign_store
 from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.operator.copies import current_recovery
@@ -46,9 +47,8 @@ class StoreView:
 
     def ownership_error(self, store: StoreScope) -> StoreMisconfigured | None:
         """Return an error if a copy is known to contain the backups of another etcd cluster."""
-        expected = set(self._main.marker.etcd_cluster_ids if self._main.marker else ())
-        actual = set(store.marker.etcd_cluster_ids if store.marker else ())
-        if not expected or not actual or expected & actual:
+        owner = OwnerEvidence.of_marker(self._main.marker)
+        if not is_foreign_store(OwnerEvidence.of_marker(store.marker), owner=owner):
             return None
         return StoreMisconfigured(
             f"the store contains the backups of a different etcd cluster than store {self._main.name}",

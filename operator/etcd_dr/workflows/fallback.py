@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from etcd_dr.domain.copies.foreign import foreign_store_error
+from etcd_dr.domain.copies.foreign import OwnerEvidence, foreign_store_error, is_foreign_store
 from etcd_dr.errors import (
     EtcdDrError,
     Failure,
@@ -83,18 +83,18 @@ def read_all_stores(
     """
     _forget_total_outage(archive)
     stores = archive.per_store
-    pending = [_start(store, lambda store: (_read_cluster_ids(store), read(store))) for store in stores]
+    pending = [_start(store, lambda store: (_read_owner(store), read(store))) for store in stores]
     results: list[StoreReadResult[_ResultT]] = []
-    main_cluster_ids: frozenset[str] = frozenset()
+    owner = OwnerEvidence()
     for store, future in zip(stores, pending, strict=True):
         try:
-            cluster_ids, value = future.result()
+            evidence, value = future.result()
         except _FALLBACK_ERRORS as error:
             results.append(StoreReadResult(store, error=error))
             continue
         if store is stores[0]:
-            main_cluster_ids = cluster_ids
-        if cluster_ids and main_cluster_ids and cluster_ids.isdisjoint(main_cluster_ids):
+            owner = evidence
+        if is_foreign_store(evidence, owner=owner):
             results.append(StoreReadResult(store, error=foreign_store_error(store.name, main_store=archive.name)))
         else:
             results.append(StoreReadResult(store, value))
@@ -149,14 +149,14 @@ def _start(store: Archive, read: Callable[[Archive], _ResultT]) -> Future[_Resul
     return future
 
 
-def _read_cluster_ids(store: Archive) -> frozenset[str]:
+def _read_owner(store: Archive) -> OwnerEvidence:
     try:
         marker = read_extended_marker(store)
     except StoreUnreachable:
         raise
     except (StoreError, ManifestInvalid):  # An unreadable marker must not hide the store's snapshots.
-        return frozenset()
-    return frozenset(marker.etcd_cluster_ids if marker is not None else ())
+        return OwnerEvidence()
+    return OwnerEvidence.of_marker(marker)
 
 
 def report_skipped(store: Archive, failure: Failure) -> None:

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from operator import attrgetter
 
-from etcd_dr.domain.copies.foreign import foreign_store_error, hold_different_clusters
+from etcd_dr.domain.copies.foreign import OwnerEvidence, foreign_store_error, is_foreign_store
 from etcd_dr.domain.copies.manifests import has_corrupted_manifest
 from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, UnreadableEntry, oldest_first
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot, SnapshotLocation, SnapshotRecords
@@ -60,7 +60,7 @@ def combine_catalogs(stores: Sequence[StoreCatalog], *, now: datetime) -> Catalo
 
 
 def _reject_if_foreign(store: StoreCatalog, *, main: StoreCatalog) -> StoreCatalog:
-    if main.catalog is None or store.catalog is None or not hold_different_clusters(main.catalog, store.catalog):
+    if not is_foreign_store(OwnerEvidence(catalog=store.catalog), owner=OwnerEvidence(catalog=main.catalog)):
         return store
     return replace(store, catalog=None, failure=Failure.of(foreign_store_error(store.name, main_store=main.name)))
 

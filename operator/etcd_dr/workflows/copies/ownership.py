@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
-from etcd_dr.domain.copies.foreign import hold_different_clusters
+from etcd_dr.domain.copies.foreign import OwnerEvidence, is_foreign_store
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
 from etcd_dr.errors import ForeignCluster, ManifestInvalid, ManifestVersionUnknown, ObjectLocked, StoreError
@@ -40,12 +40,15 @@ class _Ownership:
             return cls(archive)
         return cls(archive, frozenset(loaded.record.etcd_cluster_ids), loaded.signature.is_acceptable)
 
-    def overlaps(self, other: _Ownership) -> bool:
-        return bool(self.cluster_ids & other.cluster_ids or self._read_all_ids() & other._read_all_ids())
+    def is_foreign_to(self, owner: _Ownership) -> bool:
+        """Compare the markers. Their extensions require a listing, so they are read only to confirm a mismatch."""
+        if not is_foreign_store(OwnerEvidence(self.cluster_ids), owner=OwnerEvidence(owner.cluster_ids)):
+            return False
+        return is_foreign_store(self._read_all_ids(), owner=owner._read_all_ids())
 
-    def _read_all_ids(self) -> set[str]:
+    def _read_all_ids(self) -> OwnerEvidence:
         marker = read_extended_marker(self.archive)
-        return set(marker.etcd_cluster_ids if marker is not None else ())
+        return OwnerEvidence(marker.etcd_cluster_ids if marker is not None else self.cluster_ids)
 
 
 def read_sources(
@@ -79,7 +82,7 @@ def usable_sources(sources: Sequence[Archive], destination: CopyDestination, out
         ownership = _Ownership.read(source)
         if not owner.cluster_ids:
             owner = ownership
-        elif ownership.cluster_ids and not ownership.overlaps(owner):
+        elif ownership.is_foreign_to(owner):
             ids = " and ".join(", ".join(sorted(side.cluster_ids)) for side in (ownership, owner))
             raise _foreign_store_error(source, owner.archive, f"etcd clusters ({ids})")
         return source
@@ -110,7 +113,7 @@ def repair_marker(sources: Sequence[Archive], archive: Archive, outcome: CopyOut
 
 def check_same_data(source: Archive, source_catalog: Catalog, destination: Archive, catalog: Catalog) -> None:
     """Raise ForeignCluster if two stores contain snapshots of different Kubernetes clusters."""
-    if hold_different_clusters(catalog, source_catalog):
+    if is_foreign_store(OwnerEvidence(catalog=source_catalog), owner=OwnerEvidence(catalog=catalog)):
         raise _foreign_store_error(source, destination, "Kubernetes clusters")
 
 

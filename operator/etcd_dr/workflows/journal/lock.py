@@ -15,6 +15,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
+from etcd_dr.domain.copies.foreign import foreign_store_error
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import (
@@ -198,6 +199,9 @@ def _acquire_in_all_stores(
         current = result.value
         if result.error is not None:
             skipped.append((result.archive, result.error))
+        elif result.archive.availability.is_foreign and (current is None or current.recovery_id in finished_ids):
+            # A held lock still counts, because a cluster with the same etcd cluster ID may run on the same nodes.
+            skipped.append((result.archive, foreign_store_error(result.archive.name, main_store=archive.name)))
         elif (
             current is None
             or current.recovery_id in finished_ids

@@ -4,6 +4,7 @@
 - A store that missed records receives them from the local journal, so each store has a journal without gaps.
 - A store that fails is skipped for a few minutes, unless all stores fail. It is also tried again when the report is
   written. A store that could not be read when the journal was opened is not written to.
+- A journal is not started in a store of another cluster. If it was started before that was known, it is completed.
 - Readers prefer a finished journal, then the journal of the latest run, then the longest journal.
 """
 
@@ -23,7 +24,7 @@ from etcd_dr.domain.recovery.journal import (
     journal_damaged_error,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import Busy, EtcdDrError, Failure, JournalDamaged
+from etcd_dr.errors import Busy, EtcdDrError, Failure, JournalDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
@@ -43,6 +44,12 @@ class _JournalReplica:
     lengths: dict[str, int] = field(default_factory=dict)
     """The number of entries that the store is known to have, by recovery ID."""
     failed_at: float | None = None
+    is_included: dict[str, bool] = field(default_factory=dict)
+    """Whether the store receives the journal, by recovery ID."""
+
+    def receives(self, recovery_id: str) -> bool:
+        """Return whether to write to this store. The first call decides, so that no journal is left unfinished."""
+        return self.is_included.setdefault(recovery_id, not self.archive.availability.is_foreign)
 
 
 class ReplicatedJournal:
@@ -57,7 +64,7 @@ class ReplicatedJournal:
             for store in archive.per_store
         }
         self._usable: set[str] = set()
-        """The stores that have been read, and are therefore known to belong to this cluster."""
+        """The stores that have been read, and whose marker does not identify another cluster."""
         self._plan_sources: dict[str, StoreJournal] = {}
         self._entry_sources: dict[str, StoreJournal] = {}
 
@@ -70,17 +77,17 @@ class ReplicatedJournal:
         return 0
 
     def create(self, plan: Plan) -> None:
-        self._write(lambda replica: replica.journal.create(plan))
+        self._write(plan.recovery_id, lambda replica: replica.journal.create(plan))
 
     def append(self, entry: JournalEntry) -> None:
-        self._write(partial(self._append, entry))
+        self._write(entry.recovery_id, partial(self._append, entry))
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
         def put(replica: _JournalReplica) -> None:
             self._catch_up(replica, recovery_id)
             replica.journal.put_report(recovery_id, name, body)
 
-        self._write(put, is_last_attempt=True)
+        self._write(recovery_id, put, is_last_attempt=True)
 
     def plan(self, recovery_id: str) -> Plan | None:
         plans = self._read(lambda journal: journal.plan(recovery_id))
@@ -94,6 +101,9 @@ class ReplicatedJournal:
         journals = self._read(lambda journal: journal.entries(recovery_id))
         if not journals:
             return ()
+        for replica in self._replicas.values():
+            if replica.journal in journals:
+                replica.is_included[recovery_id] = True
         source = max(journals, key=lambda journal: (_progress_rank(journals[journal]), journal.is_trusted(recovery_id)))
         self._entry_sources[recovery_id] = source
         return journals[source]
@@ -130,13 +140,20 @@ class ReplicatedJournal:
             raise damage
         return values
 
-    def _write(self, write: Callable[[_JournalReplica], None], *, is_last_attempt: bool = False) -> None:
+    def _write(
+        self, recovery_id: str, write: Callable[[_JournalReplica], None], *, is_last_attempt: bool = False
+    ) -> None:
         """Write to each working store. Raises StoreError if all of them fail, and Busy if any has a conflict."""
         clock = self._archive.context.clock
         with self._mutex:
-            if not self._usable:
+            if not self._writable(recovery_id):
                 self.recovery_ids()
-            replicas = [replica for name, replica in self._replicas.items() if name in self._usable]
+            replicas = self._writable(recovery_id)
+            if not replicas:
+                raise StoreError(
+                    "cannot write the recovery journal, because every readable store belongs to another cluster",
+                    next_step=hint("Check the stores:", ShellCommand("etcd-dr config check")),
+                )
             failures: list[tuple[Archive, EtcdDrError]] = []
             is_stored = False
             for replica in sorted(replicas, key=lambda replica: replica.failed_at is not None):
@@ -158,6 +175,10 @@ class ReplicatedJournal:
                     is_stored = True
             if not is_stored:
                 raise all_writes_failed_error(failures, "the recovery journal")
+
+    def _writable(self, recovery_id: str) -> list[_JournalReplica]:
+        usable = [replica for name, replica in self._replicas.items() if name in self._usable]
+        return [replica for replica in usable if replica.receives(recovery_id)]
 
     def _append(self, entry: JournalEntry, replica: _JournalReplica) -> None:
         if replica.lengths.get(entry.recovery_id) == entry.number - 1:

@@ -23,6 +23,7 @@ from etcd_dr.domain.text import escape_unprintable, format_count, format_timesta
 from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
+    ForeignCluster,
     JournalDamaged,
     NodeError,
     OwnerActive,
@@ -48,6 +49,7 @@ from etcd_dr.workflows.recovery import (
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.executor import execute_steps, undo_steps
+from etcd_dr.workflows.recovery.foreign_stores import mark_foreign_copies
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 ReadPlanFacts = Callable[[], PlanFacts]
@@ -264,6 +266,7 @@ def _open_run(
                 plan_digest=str(plan.digest),
             )
             with _explain_store_errors():
+                mark_foreign_copies(ports.tools.archive)
                 lock = acquire_lock(ports.shared_archive, requested_lock, take_over=take_over, is_abort=is_abort)
             conflict = "is recovering this cluster" if is_new else "is running this recovery or has finished it"
             for store, error in lock.skipped:
@@ -450,6 +453,12 @@ class _RecoveryRun:
                 )
             return
         for store, error in self.lock.skipped:
+            if isinstance(error, ForeignCluster):
+                yield (
+                    f"Store {store.name} was skipped, because {error.message}. Configure a different prefix for each "
+                    "cluster."
+                )
+                continue
             yield hint(
                 f"Store {store.name} could not be locked ({error.message}), and may have no record of this recovery. "
                 "When the store is available again, the operator updates it. To update it yourself, run:",
