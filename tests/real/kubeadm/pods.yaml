@@ -45,6 +45,9 @@ spec:
       containers:
         - name: etcd
           image: <IMAGE>
+          # Without a request, the pod is BestEffort and has the lowest CPU weight. A busy control plane then starves
+          # etcd until requests time out. kubeadm requests the same amount for its own etcd.
+          resources: {requests: {cpu: 100m}}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
