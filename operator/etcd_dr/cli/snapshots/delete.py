@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
 
-from etcd_dr.cli.cluster_access import ClusterAccess
+from etcd_dr.cli.cluster_access import ClusterAccess, suggest_copies
 from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.output import Page, hint_block
 from etcd_dr.cli.process import whoami
@@ -69,7 +69,8 @@ def delete(invocation: Invocation, options: SnapshotDeleteCommand) -> None:
     with _open_first_store(invocation) as (access, others):
         archive = access.archive
         now = access.context.clock.now()
-        catalog = read_catalog(archive)
+        with suggest_copies(access.target):
+            catalog = read_catalog(archive)
         if options.selection.snapshot is not None and options.selection.snapshot in catalog.lost_ids:
             _acknowledge_missing(invocation, access, others, SnapshotId.parse(options.selection.snapshot), options)
             return
@@ -224,7 +225,8 @@ def _delete_broken(
     snapshot_id: SnapshotId,
     options: SnapshotDeleteCommand,
 ) -> None:
-    fault = check_broken(access.archive, snapshot_id, force=options.force)
+    with suggest_copies(access.target), suggest_other_stores(access.archive, [store.name for store in others]):
+        fault = check_broken(access.archive, snapshot_id, force=options.force)
     if not options.force:
         _raise_if_pinned_elsewhere(others, snapshot_id)
     _suggest_repair(invocation, others, snapshot_id)

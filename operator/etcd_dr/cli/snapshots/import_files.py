@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster, suggest_copies
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
 from etcd_dr.cli.process import cancel_on_signals, whoami
@@ -57,7 +57,8 @@ def import_(invocation: Invocation, options: SnapshotImportCommand) -> int:
         labels = {**access.target.labels, **labels}
         request = ImportRequest(whoami(), taken_at=taken_at, platform=options.platform, labels=labels)
         main = replace(access, archive=access.archive.without_copies)
-        outcomes, rejected = _import_all(main, request, options.files or (), options.stored_object or ())
+        with suggest_copies(access.target):
+            outcomes, rejected = _import_all(main, request, options.files or (), options.stored_object or ())
         syncs = copy_between_stores(invocation, access) if outcomes and not options.no_copy else []
         raise_if_copying_was_cancelled(syncs)
     if not outcomes and not rejected:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster, suggest_copies
 from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.output import Cell, Page, draw, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
@@ -65,6 +65,7 @@ def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
             invocation.context(cancellation, suppressed_events=("snapshot.verified", "snapshot.vouched")),
             all_stores=True,
         ) as all_stores,
+        suggest_copies(all_stores.target),
     ):
         access = replace(all_stores, archive=all_stores.archive.without_copies)
         signature = None if options.dry_run else check_signer(access.store.signatures)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from etcd_dr.cli.cluster_access import open_cluster
+from etcd_dr.cli.cluster_access import open_cluster, suggest_copies
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Page, hint_block, table
 from etcd_dr.cli.process import cancel_on_signals
@@ -25,7 +25,10 @@ def undelete_snapshots(invocation: Invocation, options: SnapshotUndeleteCommand)
     with (
         cancel_on_signals() as cancellation,
         open_cluster(invocation, invocation.context(cancellation, with_events=False)) as access,
+        suggest_copies(access.target),
     ):
+        if access.target.copies:  # The store's errors are then deferred, so an unusable store would look unversioned.
+            any(access.store.list_folders(access.layout.root))
         plan = prepare_undelete(access.archive)
         if plan is not None and plan.objects and not options.dry_run:
             undelete(access.archive, plan)
@@ -48,6 +51,8 @@ def undelete_snapshots(invocation: Invocation, options: SnapshotUndeleteCommand)
         objects=sorted(hidden.key for hidden in plan.objects) if plan else [],
     )
     invocation.print_result(document, page)
+    if flags := " or ".join(f"--store {copy.name}" for copy in access.target.copies):
+        invocation.note(f"only the main store was checked. To check a copy, add {flags}.")
 
 
 def _plan_page(invocation: Invocation, plan: UndeletePlan, *, now: datetime, dry_run: bool) -> Page:
