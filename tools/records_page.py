@@ -21,10 +21,16 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.journal import JournalEntry, RecoveryLock
-from etcd_dr.domain.snapshots.catalog import Attestation, ClusterMarker, NewestSnapshots, RemovedSnapshot
+from etcd_dr.domain.snapshots.catalog import (
+    Attestation,
+    AwaitedSnapshot,
+    ClusterMarker,
+    NewestSnapshots,
+    RemovedSnapshot,
+)
 from etcd_dr.domain.snapshots.index import IndexHead
 from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
-from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.pin import Pin, PinRelease
 from etcd_dr.domain.snapshots.slot_claims import SlotClaim, SlotDecision
 from etcd_dr.domain.snapshots.verification import Verification
 
@@ -38,6 +44,8 @@ RECORDS: Mapping[str, type[Model]] = {
     "expects": Expectations,
     "proofs": Verification,
     "pin.json": Pin,
+    "pin: a release": PinRelease,
+    "awaited and settled": AwaitedSnapshot,
     "vouched.json": Attestation,
     "cluster.json": ClusterMarker,
     "newest.json": NewestSnapshots,

@@ -197,8 +197,9 @@ class MassDeletionDetector:
         """Write a pin to the first working store that has the snapshot. The other stores receive it by copying."""
         errors = []
         for store in self._scope.stores_with(snapshot):
+            write = partial(pin_snapshot, store.archive, snapshot.id, pin, supersedes_locked=self._scope.has_copies)
             try:
-                self._runs.pruners[store].retry_if_full(term, partial(pin_snapshot, store.archive, snapshot.id, pin))
+                self._runs.pruners[store].retry_if_full(term, write)
                 if self._scope.has_copies:
                     self._scope.read_catalog(store)  # retention in the other stores relies on the cached pins
             except (StoreError, SnapshotNotFound) as error:

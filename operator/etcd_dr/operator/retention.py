@@ -1,6 +1,8 @@
 """Applies the retention policy of one store, and frees up space if the store is full.
 
-- Retention uses the store's own catalog, plus the last known pins of the cluster's other stores.
+- Retention uses the store's own catalog, plus the last known pins of the cluster's other stores. Before each
+  deletion, it also checks the first readable store, which receives new pins first. Later stores are not queried,
+  because a slow copy must not delay a snapshot.
 - Pruning is postponed if a running verification or drill does not finish within a few seconds. This avoids blocking the
   snapshot threads, which all clusters share.
 - If the store is full, it is pruned and the write is retried once, so that backups do not stop permanently.
@@ -164,6 +166,7 @@ class StorePruner:
                 policy=self._store.policy,
                 changes=scope.target.changes,
                 is_full=is_full,
+                other_stores=[store.archive for store in scope.readable_stores[:1] if store is not self._store],
             )
             scope.count("retention", len(outcome.removed), store=self._store.name, result="removed")
             scope.count("retention", len(outcome.locked), store=self._store.name, result="refused")

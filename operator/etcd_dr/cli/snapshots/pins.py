@@ -84,7 +84,7 @@ def _pin_in_stores(archives: Sequence[Archive], snapshot_id: SnapshotId, new_pin
     failures: dict[str, Failure] = {}
     for archive in archives:
         try:
-            pin_snapshot(archive, snapshot_id, new_pin)
+            pin_snapshot(archive, snapshot_id, new_pin, supersedes_locked=True)
         except (StoreError, SnapshotNotFound) as error:
             failures[archive.name] = Failure.of(error)
             if len(failures) == len(archives):
@@ -119,7 +119,7 @@ def unpin(invocation: Invocation, options: SnapshotUnpinCommand) -> int:
     invocation.print_result(document, f"dry run: {text}" if options.dry_run else text)
     for name, failure in failures.items():
         advice = hint(
-            f"If {name} has the pin, it will be copied back to the other stores. After you fix the store, run:",
+            f"If {name} has the pin, it will be copied back to the other stores. After you fix the error, run:",
             ShellCommand(f"etcd-dr snapshot unpin {snapshot.id}"),
         )
         warn_of_failure(invocation, f"cannot unpin the snapshot in {name}", failure, advice)

@@ -47,6 +47,7 @@ from etcd_dr.domain.retention.policy import RetentionDecision, RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import Failure, SnapshotDamaged, StoreError, UsageError
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.index import rebuild_index
@@ -64,10 +65,12 @@ class _StorePrune:
     outcome: RetentionOutcome
     swept: SweepOutcome
 
-    def execute(self) -> None:
+    def execute(self, other_stores: Sequence[Archive] = ()) -> None:
         archive = self.access.archive
         target = self.access.target
-        self.outcome = apply_retention(archive, self.catalog, policy=self.policy, changes=_change_log_settings(target))
+        self.outcome = apply_retention(
+            archive, self.catalog, policy=self.policy, changes=_change_log_settings(target), other_stores=other_stores
+        )
         self.swept = sweep_uploads(archive, grace=target.upload_grace, dry_run=False)
 
     @property
@@ -96,7 +99,8 @@ def prune(invocation: Invocation, options: SnapshotPruneCommand) -> int:
     ):
         policy = _resolve_policy(access.target, keep_rules)
         if access.target.copies or access.target.unselected_stores:
-            return _prune_stores(invocation, access, options, override=policy if keep_rules else None)
+            with with_unselected_stores(access) as archive:
+                return _prune_stores(invocation, access, archive, options, override=policy if keep_rules else None)
         run = _plan(invocation, access, policy, pins_from=())
         if not options.dry_run:
             _confirm(invocation, [run], yes=options.yes)
@@ -109,15 +113,20 @@ def prune(invocation: Invocation, options: SnapshotPruneCommand) -> int:
 
 
 def _prune_stores(
-    invocation: Invocation, access: ClusterAccess, options: SnapshotPruneCommand, *, override: RetentionPolicy | None
+    invocation: Invocation,
+    access: ClusterAccess,
+    archive: Archive,
+    options: SnapshotPruneCommand,
+    *,
+    override: RetentionPolicy | None,
 ) -> int:
     """Prune a cluster that has copies. If `override` is set, only the first store is pruned, with that policy."""
-    with with_unselected_stores(access) as archive:
-        combined = read_catalog(archive)
+    combined = read_catalog(archive)
     stores = {archive.name: replace(access, archive=archive.without_copies)}
     if override is None:
         stores |= {store.name: access.in_store(store.name) for store in access.target.copies}
     failures = store_failures(combined)
+    readable = [store for store in archive.per_store if store.name not in failures]
     for name, failure in failures.items():
         warn_of_failure(invocation, f"cannot read {name}, so its pins and snapshots are unknown", failure)
 
@@ -138,7 +147,7 @@ def _prune_stores(
         _confirm(invocation, list(runs.values()), yes=options.yes)
         for name, run in runs.items():
             with continue_on_error(name):
-                run.execute()
+                run.execute([store for store in readable if store.name != name])
     return _report_stores(invocation, combined, list(stores), runs, failures, dry_run=options.dry_run)
 
 

@@ -1,8 +1,9 @@
 """Selects the deleted objects for `snapshot undelete` to restore.
 
 In a versioned bucket without Object Lock, etcd-dr's own deletions also leave delete markers, and must not be undone.
-This applies to removed snapshots, discarded uploads, removed pins, pruned change log segments, schedule slot claims and
-released recovery locks. Snapshots are identified by their removal records, and the rest by name and deletion time.
+This applies to removed snapshots, discarded uploads, removed pins, pruned change log segments, schedule slot claims,
+backlog records and released recovery locks. Snapshots are identified by their removal records, and the rest by name
+and deletion time.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.changes.change_log import Segment, SegmentName
 from etcd_dr.domain.changes.retention import redundant_segments
-from etcd_dr.domain.layout import MANIFEST_NAME, PIN_NAME, ClusterLayout, SnapshotId
+from etcd_dr.domain.layout import AWAITED_PREFIX, MANIFEST_NAME, PIN_NAME, ClusterLayout, SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
 
@@ -73,7 +74,11 @@ def _snapshot_objects(
     folders: defaultdict[str, dict[str, HiddenObject]] = defaultdict(dict)
     for hidden in hidden_objects:
         snapshot_id, _, name = hidden.key.removeprefix(layout.snapshots).partition("/")
-        if hidden.key.startswith(layout.snapshots) and snapshot_id in snapshot_ids:
+        if (
+            hidden.key.startswith(layout.snapshots)
+            and snapshot_id in snapshot_ids
+            and not name.startswith(AWAITED_PREFIX)
+        ):
             folders[snapshot_id][name] = hidden
     for folder in folders.values():
         pin = folder.pop(PIN_NAME, None)

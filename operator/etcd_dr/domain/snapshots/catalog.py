@@ -130,6 +130,13 @@ def expired_external_backups(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, .
     return tuple(snapshot for snapshot in external[:last] if snapshot.is_data_missing and not snapshot.is_pinned)
 
 
+class AwaitedSnapshot(StoredRecord):
+    """A snapshot that the store had not received when it received a manifest that refers to that snapshot."""
+
+    version: Literal[1] = 1
+    id: str
+
+
 class NewestSnapshots(StoredRecord):
     """The newest signed snapshots, which no later manifest references yet.
 

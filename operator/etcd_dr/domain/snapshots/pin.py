@@ -56,3 +56,10 @@ class Pin(StoredRecord):
     by: str
     reason: str = ""
     fall: KeyCountDrop | None = None
+
+
+class PinRelease(StoredRecord):
+    """A release removes a pin that cannot be deleted because the store has locked it."""
+
+    version: Literal[1] = 1
+    released_at: AwareDatetime

@@ -15,6 +15,7 @@ from etcd_dr.domain.snapshots.catalog import NewestSnapshots, RemovedSnapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid, ObjectExists, ObjectLocked, ObjectMissing
 from etcd_dr.workflows.archive import Archive, ParallelReader
+from etcd_dr.workflows.copies.awaited import AwaitedSnapshots
 from etcd_dr.workflows.copies.folder import read_source_record
 from etcd_dr.workflows.copies.inventory import StoreInventory
 from etcd_dr.workflows.copies.objects import (
@@ -41,29 +42,33 @@ class ChainKeeper:
         self._destination = destination
         self._archive = destination.archive
         self._outcome = outcome
+        self.awaited = AwaitedSnapshots(destination)
         self._newest_ids = _read_newest_ids(self._archive)
         self.expected_ids = self._newest_ids | _predecessor_ids(destination.catalog.snapshots)
         """The snapshots that the destination referred to before this run."""
 
     def copy_removals_before(self, snapshot: Snapshot) -> None:
-        """Copy the removal records of the snapshot's predecessors that no longer exist in any store."""
-        names = _predecessor_ids([snapshot]) - self.expected_ids - self._destination.folders.keys()
-        self._archive.cache.not_copied_yet |= names
-        self._copy_removals(names)
+        """Copy the removal records of the snapshot's deleted predecessors, and await its other predecessors."""
+        for name in sorted(_predecessor_ids([snapshot])):
+            is_held = name in self._destination.folders or name in self._outcome.copied
+            may_be_lost = name in self.expected_ids and name not in self.awaited.ids
+            if parse_folder_name(name) and not (is_held or may_be_lost or self._ensure_removal(name)):
+                self.awaited.add(name, referrer=snapshot.id)
 
     def copy_late_removals(self, held_ids: Collection[str]) -> None:
         """Copy the removal records of predecessors that the sources deleted while they were waiting to be copied."""
-        waiting = self._archive.cache.not_copied_yet
-        waiting.difference_update(held_ids)
-        self._copy_removals(waiting)
+        for name in sorted(self.awaited.ids):
+            if name in held_ids or self._ensure_removal(name):
+                self.awaited.settle(name)
 
-    def _copy_removals(self, names: Iterable[str]) -> None:
-        sources = [source.archive for source in self._sources]
-        for snapshot_id in filter(None, map(parse_folder_name, sorted(names))):
-            holders = (source.archive for source in self._sources if str(snapshot_id) in source.folders)
-            if not any(may_hold(holder, snapshot_id, self._outcome) for holder in holders):
-                _copy_removal(sources, self._archive, snapshot_id, self._outcome)
-                self._archive.cache.not_copied_yet.discard(str(snapshot_id))
+    def _ensure_removal(self, name: str) -> bool:
+        """Copy a removal record if no source holds the snapshot. Return whether the destination then has the record."""
+        snapshot_id = parse_folder_name(name)
+        holders = (source.archive for source in self._sources if name in source.folders)
+        if snapshot_id is None or any(may_hold(holder, snapshot_id, self._outcome) for holder in holders):
+            return False
+        _copy_removal([source.archive for source in self._sources], self._archive, snapshot_id, self._outcome)
+        return self._archive.size_of(self._archive.layout.removal_record(snapshot_id)) is not None
 
     def record_skipped(self, skipped: Mapping[str, Snapshot], *, copied: Iterable[Snapshot]) -> None:
         """Write removal records for the referenced snapshots that the destination's retention policy does not keep."""
@@ -75,7 +80,7 @@ class ChainKeeper:
                 reason="not copied, because this store's retention policy does not keep the snapshot",
             )
             write_removal_record(self._archive, removal, is_last_try=True)
-            self._archive.cache.not_copied_yet.discard(name)
+            self.awaited.settle(name)
 
     def copy_newest(self, held_ids: Collection[str]) -> None:
         """Copy `newest.json` if it is more recent in a source, and the destination has the snapshots that it lists."""

@@ -26,7 +26,7 @@ from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel, VerificationResult
-from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, ObjectMissing, SnapshotNotVouched
+from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, ObjectLocked, ObjectMissing, SnapshotNotVouched
 from etcd_dr.workflows.archive import Archive, LoadedRecord
 from etcd_dr.workflows.copies.inventory import HeldSnapshot
 from etcd_dr.workflows.copies.objects import (
@@ -47,6 +47,7 @@ from etcd_dr.workflows.copies.objects import (
 )
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome, CopyProblem
 from etcd_dr.workflows.snapshots.commit import record_verifications
+from etcd_dr.workflows.snapshots.pin_records import has_pin_chain, is_pinned, read_pin_chain, remove_pin
 from etcd_dr.workflows.transfer import ReadBackResult
 
 _STORED_RESULTS = f"{VERIFICATIONS_FOLDER}{VerificationLevel.STORED}-"
@@ -246,17 +247,35 @@ class FolderCopier:
         if not pins:
             return False
         pin, source = max(pins, key=lambda pair: pair[0].at)
-        path = self._folder + PIN_NAME
-        record = self._find_record([source], Pin, PIN_NAME)
-        if record is None and self._archive.size_of(key_of(self._archive, path)) is not None:
+        snapshot_id = self._manifest.snapshot_id
+        body = from_any_source([source], self._read_pin, self._outcome)
+        if body is None:
             return False
-        # An unreadable pin still protects its snapshot, so the catalog's placeholder is written instead.
-        replace_verified(self._archive, path, record[0] if record is not None else canonical_json(pin))
+        try:
+            _ = LoadedRecord(source, Pin, source.layout.pin(snapshot_id), body).record
+        except ManifestInvalid:
+            if is_pinned(self._archive, snapshot_id):
+                return False
+            body = canonical_json(pin)  # An unreadable pin still protects its snapshot, so its placeholder is written.
+        self._write_pin(body)
         with reading_source():
-            is_still_pinned = source.size_of(key_of(source, path)) is not None
+            is_still_pinned = is_pinned(source, snapshot_id)
         if not is_still_pinned:  # Otherwise, the next run would copy the pin back and undo a concurrent `unpin`.
-            self._archive.store.delete(key_of(self._archive, path))
+            remove_pin(self._archive, snapshot_id, supersedes_locked=True)
         return is_still_pinned
+
+    def _read_pin(self, source: Archive) -> bytes | None:
+        with reading_source():
+            return read_pin_chain(source, self._manifest.snapshot_id).body
+
+    def _write_pin(self, body: bytes) -> None:
+        if not has_pin_chain(self._archive, self._manifest.snapshot_id):
+            with suppress(ObjectLocked):
+                replace_verified(self._archive, self._folder + PIN_NAME, body)
+                return
+        chain = read_pin_chain(self._archive, self._manifest.snapshot_id)
+        if chain.body != body:
+            put_verified(self._archive, path_of(self._archive, chain.next_key), body)
 
     def _find_record(
         self, sources: Sequence[Archive], kind: type[Record], name: str

@@ -237,6 +237,7 @@ class _SnapshotCopyRun:
             with suppress(StoreError):
                 self._archive.store.delete(self._archive.layout.removal_record(snapshot.id))
         self._outcome.copied.append(name)
+        chain.awaited.settle(name)
         self._archive.emit(
             "snapshot.copied",
             snapshot_id=name,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.errors import Busy, EtcdDrError, StoreError
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.removal import is_pinned
+from etcd_dr.workflows.snapshots.pin_records import is_pinned, remove_pin
 
 _MAX_PASSES = 5
 
@@ -24,7 +24,7 @@ def unpin_everywhere(archives: Sequence[Archive], snapshot_id: SnapshotId) -> di
         for archive in archives:
             try:
                 if archive.name not in errors and is_pinned(archive, snapshot_id):
-                    archive.store.delete(archive.layout.pin(snapshot_id))
+                    remove_pin(archive, snapshot_id, supersedes_locked=True)
                     archive.emit("snapshot.unpinned", snapshot_id=str(snapshot_id))
                     unpinned.append(archive.name)
             except StoreError as error:

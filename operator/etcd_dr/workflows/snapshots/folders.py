@@ -25,6 +25,7 @@ from etcd_dr.domain.layout import (
     DATA_NAME,
     MANIFEST_NAME,
     PIN_NAME,
+    PIN_SUCCESSOR_PREFIX,
     VERIFICATIONS_FOLDER,
     SnapshotId,
 )
@@ -41,6 +42,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.workflows.archive import Archive, LoadedRecord, RecordReader, TrustedAttestation
+from etcd_dr.workflows.snapshots.pin_records import read_pin_chain
 
 _READ_ERRORS = (ManifestInvalid, StoreError)
 _pack_size_and_time = struct.Struct(">xqd").pack
@@ -291,13 +293,24 @@ class FolderReader:
     def _read_pin(self, folder: SnapshotFolder) -> Pin | None:
         if (stored := folder.find(PIN_NAME)) is None:
             return None
+        successors = [
+            entry for entry in folder.objects if entry.key.startswith(PIN_SUCCESSOR_PREFIX, folder.prefix_length)
+        ]
         try:
-            loaded = self.records.read(stored, Pin, can_change=True)
+            if successors:
+                archive = self.records.archive
+                body = self.records.request(stored.key, lambda: read_pin_chain(archive, folder.snapshot_id)).body
+                if body is None:
+                    return None
+                loaded = LoadedRecord(archive, Pin, stored.key, body)
+                stored = max(stored, *successors, key=lambda entry: entry.modified_at)
+            else:
+                loaded = self.records.read(stored, Pin, can_change=True)
+            pin = loaded.record
         except ObjectMissing:
             return None
         except _READ_ERRORS as error:
             return Pin(at=stored.modified_at, by="unknown", reason=f"cannot read the pin: {error.message}")
-        pin = loaded.record
         if pin.fall is None:
             return pin
         if not loaded.signature.is_acceptable:  # An untrusted pin protects the snapshot but must not trigger an alert.

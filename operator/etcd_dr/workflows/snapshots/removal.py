@@ -22,7 +22,7 @@ Each deletion is documented in a removal record (`RemovedSnapshot`), which is st
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -51,24 +51,26 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive, RecordReader
 from etcd_dr.workflows.snapshots.folders import list_folders
+from etcd_dr.workflows.snapshots.pin_records import is_pinned, remove_pin, write_pin
 
 _REMOVAL_RECORD_RETENTION = timedelta(days=400)
 """The minimum lifetime of removal records, which is long enough to report on the same month of the previous year."""
 
 
-def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin) -> None:
+def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin, *, supersedes_locked: bool = False) -> None:
     """Protect a committed snapshot from pruning, replacing any existing pin.
 
     To detect a concurrent prune, the manifest is checked after the pin is written. If the manifest is missing, the pin
-    is removed and SnapshotNotFound is raised. Conversely, pruning checks for a pin before deleting a manifest.
+    is removed and SnapshotNotFound is raised. Conversely, pruning checks for a pin after deleting a manifest.
+
+    Set `supersedes_locked` if the cluster has copies, so that a locked pin in one store cannot block the others.
     """
-    key = archive.layout.pin(snapshot_id)
     _require_manifest(archive, snapshot_id)
-    archive.write(key, pin)
+    write_pin(archive, snapshot_id, pin, supersedes_locked=supersedes_locked)
     try:
         _require_manifest(archive, snapshot_id)
     except SnapshotNotFound:
-        archive.store.delete(key)
+        remove_pin(archive, snapshot_id, supersedes_locked=supersedes_locked)
         raise
     archive.emit("snapshot.pinned", snapshot_id=str(snapshot_id), reason=pin.reason)
 
@@ -77,14 +79,9 @@ def unpin_snapshot(archive: Archive, snapshot_id: SnapshotId) -> bool:
     _require_manifest(archive, snapshot_id)
     was_pinned = is_pinned(archive, snapshot_id)
     if was_pinned:
-        archive.store.delete(archive.layout.pin(snapshot_id))
+        remove_pin(archive, snapshot_id, supersedes_locked=False)
         archive.emit("snapshot.unpinned", snapshot_id=str(snapshot_id))
     return was_pinned
-
-
-def is_pinned(archive: Archive, snapshot_id: SnapshotId) -> bool:
-    """Return whether the snapshot has a pin object in the store, even if its content is invalid."""
-    return archive.size_of(archive.layout.pin(snapshot_id)) is not None
 
 
 def _require_manifest(archive: Archive, snapshot_id: SnapshotId) -> None:
@@ -235,7 +232,12 @@ def _delete_on_request(archive: Archive, removal: RemovedSnapshot) -> SnapshotDe
     return deletion
 
 
-def delete_objects(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeletion:
+class PinnedDuringDeletion(Exception):
+    """A deletion was abandoned because of a new pin. The snapshot is intact."""
+
+
+def delete_objects(archive: Archive, removal: RemovedSnapshot, *, spares_pinned: bool = False) -> SnapshotDeletion:
+    """Delete a snapshot's objects. If `spares_pinned` is set, a concurrent pin raises PinnedDuringDeletion."""
     archive.require_single_store()
     store = archive.store
     snapshot_id = SnapshotId.parse(removal.id)
@@ -248,14 +250,20 @@ def delete_objects(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeleti
     data_key = archive.layout.data(snapshot_id)
     manifest = _read_manifest(archive, manifest_key)
     has_space = write_removal_record(archive, removal)
+
+    def raise_if_pinned() -> None:
+        if spares_pinned and is_pinned(archive, snapshot_id):
+            raise PinnedDuringDeletion
+
     try:
+        raise_if_pinned()
         if has_space:
-            blocking_lock = _delete_manifest_and_data(store, manifest_key, data_key, manifest)
+            blocking_lock = _delete_manifest_and_data(store, manifest_key, data_key, manifest, raise_if_pinned)
         else:
             blocking_lock = _delete(store, data_key) or _delete(store, manifest_key)
     except StoreUnreachable:
         raise
-    except StoreError:
+    except (StoreError, PinnedDuringDeletion):
         _delete_removal_record(archive, snapshot_id)
         raise
     if blocking_lock is not None:
@@ -301,17 +309,18 @@ def _read_manifest(archive: Archive, key: str) -> bytes | None:
 
 
 def _delete_manifest_and_data(
-    store: ObjectStore, manifest_key: str, data_key: str, manifest: bytes | None
+    store: ObjectStore, manifest_key: str, data_key: str, manifest: bytes | None, raise_if_pinned: Callable[[], None]
 ) -> DeletionLock | None:
     blocking_lock = _delete(store, manifest_key)
     if blocking_lock is not None:
         return blocking_lock
-    failure: StoreError | None = None
+    failure: Exception | None = None
     try:
+        raise_if_pinned()  # Without a manifest, no further pin can succeed.
         blocking_lock = _delete(store, data_key)
     except StoreUnreachable:
         raise
-    except StoreError as error:
+    except (StoreError, PinnedDuringDeletion) as error:
         failure = error
     if (blocking_lock or failure) and manifest is not None:
         store.put(manifest_key, manifest, if_absent=True)

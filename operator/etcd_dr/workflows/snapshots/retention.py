@@ -11,6 +11,7 @@ caller raises it after reporting the results.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -34,7 +35,11 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.prune import PrunedChanges, prune_changes, uncertain_snapshot_names
 from etcd_dr.workflows.changes.read import list_changes
-from etcd_dr.workflows.snapshots.removal import DeletionLock, build_removal_record, delete_objects, is_pinned
+from etcd_dr.workflows.fallback import call_store
+from etcd_dr.workflows.snapshots.pin_records import is_pinned
+from etcd_dr.workflows.snapshots.removal import DeletionLock, PinnedDuringDeletion, build_removal_record, delete_objects
+
+_NEWLY_PINNED = "pinned while pruning was in progress"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,7 @@ def apply_retention(
     dry_run: bool = False,
     changes: ChangesSection | None = None,
     is_full: bool = False,
+    other_stores: Sequence[Archive] = (),
 ) -> RetentionOutcome:
     """Delete the snapshots that the policy does not retain, and return the outcome.
 
@@ -83,6 +89,8 @@ def apply_retention(
 
     `changes` contains the change log's retention settings. While recording is enabled, the snapshots that the log
     depends on are retained. If `changes` is None, the log is ignored.
+
+    `other_stores` are checked for a new pin before each deletion. If that check fails, the snapshot is skipped.
 
     Raises SnapshotDamaged if the newest verified snapshot does not match its manifest, and StoreError if the store is
     unreachable or unreadable. Cancelled can be raised between deletions.
@@ -109,7 +117,7 @@ def apply_retention(
         _check_for_losses(archive, catalog, plan)
     outcome = RetentionOutcome(plan, (), (), 0, dry_run)
     if plan.removed:
-        outcome = _remove_snapshots(archive, plan)
+        outcome = _remove_snapshots(archive, plan, other_stores)
     if listed:
         pruned = prune_changes(archive, segments, listed)
         outcome = replace(
@@ -159,7 +167,17 @@ def _nothing_pruned_error(archive: Archive, newest: Snapshot, problem: str) -> S
     )
 
 
-def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome:
+def _reason_to_spare(archive: Archive, other_stores: Sequence[Archive], snapshot_id: SnapshotId) -> str:
+    for store in other_stores:
+        try:
+            if call_store(store, partial(is_pinned, snapshot_id=snapshot_id)):
+                return _NEWLY_PINNED
+        except StoreError as error:
+            return f"cannot check for a pin in {store.name}: {error.message}"
+    return _NEWLY_PINNED if is_pinned(archive, snapshot_id) else ""
+
+
+def _remove_snapshots(archive: Archive, plan: RetentionPlan, other_stores: Sequence[Archive]) -> RetentionOutcome:
     now = archive.context.clock.now()
     removed: list[RetentionDecision] = []
     skipped: list[UnprunedSnapshot] = []
@@ -167,14 +185,16 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
     failure = None
     for decision in plan.removed:
         archive.context.raise_if_cancelled()
-        if is_pinned(archive, decision.id):
-            skipped.append(UnprunedSnapshot(decision.id, "pinned while pruning was in progress"))
+        if spared_because := _reason_to_spare(archive, other_stores, decision.id):
+            skipped.append(UnprunedSnapshot(decision.id, spared_because))
             continue
         reason = "; ".join(map(str, decision.reasons))
+        removal = build_removal_record(decision.snapshot, at=now, by="retention", reason=reason)
         try:
-            deletion = delete_objects(
-                archive, build_removal_record(decision.snapshot, at=now, by="retention", reason=reason)
-            )
+            deletion = delete_objects(archive, removal, spares_pinned=True)
+        except PinnedDuringDeletion:
+            skipped.append(UnprunedSnapshot(decision.id, _NEWLY_PINNED))
+            continue
         except StoreUnreachable:
             raise
         except StoreError as error:
