@@ -31,6 +31,7 @@ NO_CLOUD_ACCESS = {
     "AZURE_POD_IDENTITY_AUTHORITY_HOST": f"http://{_CLOSED_ADDRESS}",
     "GCE_METADATA_HOST": _CLOSED_ADDRESS,
     "GCE_METADATA_IP": _CLOSED_ADDRESS,
+    "GCE_METADATA_TIMEOUT": "60",  # On a busy machine, a mock server can exceed the default of 3 s.
 }
 """Add these variables to any child process that opens a bucket and does not inherit the environment."""
 

@@ -1,4 +1,4 @@
-"""Health settings for tests on a machine that is busy with others: what is slow is no finding, and is waited for."""
+"""Settings for tests on a machine that is busy with others: what is slow is no finding, and is waited for."""
 
 from __future__ import annotations
 
@@ -9,3 +9,9 @@ SLOWNESS_IS_NO_FINDING = dict.fromkeys(
 
 PATIENT = {"timeout": "15s"}
 """Its `health`: after the usual three seconds a healthy member would count as silent now and then."""
+
+LONG_ETCD_TIMEOUTS = {"request_timeout": "60s"}
+"""Settings for a cluster's `etcd` section. A snapshot fails if the machine stalls for longer than this timeout."""
+
+LONG_STORE_TIMEOUTS = {"connect_timeout": "2m", "read_timeout": "2m", "call_timeout": "6m"}
+"""Settings for a bucket. By default, a request is repeated after 10 s, which breaks tests that script the responses."""

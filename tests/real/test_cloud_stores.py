@@ -23,6 +23,7 @@ from real.operator_process import OperatorUnderTest
 from real.peers.local_cluster import encoded
 from real.programs import printed
 from real.recovering_nodes import Nodes
+from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import system_context
 from scenarios.command_line import CommandLine
 
@@ -55,6 +56,7 @@ def nodes(bucket, encryption, fresh_cluster, tmp_path):
     """A cluster with one member, configured to save encrypted snapshots in the bucket."""
     nodes = Nodes(fresh_cluster(size=1), tmp_path, encryption=encryption)
     nodes.document["stores"] = [{"name": "here", "prefix": PREFIX, bucket.kind: bucket.settings}]
+    nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
     nodes.write()
     return nodes
 

@@ -7,18 +7,31 @@ import signal
 import socket
 import sys
 from pathlib import Path
+from urllib.error import HTTPError
 
 from real import killed_copier
 from real.operator_process import DEADLINE_SECONDS, OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
+from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
 from scenarios.command_line import CommandLine
 
 MEMBERS = 1
 KILL_POINTS = ("during data", "before verification result", "before manifest.json", "after manifest.json")
 
 
+def is_ready(operator: OperatorUnderTest) -> bool:
+    """Return whether the first store check has passed. It runs concurrently with the first snapshot."""
+    try:
+        operator.get("/readyz")
+    except HTTPError as error:
+        error.close()
+        return False
+    return True
+
+
 def test_copy_is_completed_after_sigkill_at_any_point(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     config = operator_settings(shared_cluster, tmp_path)
+    config["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
     with OperatorUnderTest(tmp_path, config) as operator:
         operator.wait_for_event("snapshot.committed")
     offsite = tmp_path / "offsite"
@@ -49,6 +62,8 @@ def test_hanging_and_misconfigured_copies_do_not_block_the_operator(
 ) -> None:
     copies = [{"store": name} for name in ("hanging", "misconfigured", "offsite")]
     config = operator_settings(shared_cluster, tmp_path, copies=copies, changes={"enabled": True})
+    config["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
+    config["clusters"][0]["health"] |= PATIENT
     (tmp_path / "offsite").mkdir()
     (tmp_path / "hanging").write_text("test-credential")
     config["stores"].append({"name": "offsite", "directory": {"path": str(tmp_path / "offsite")}})
@@ -62,6 +77,7 @@ def test_hanging_and_misconfigured_copies_do_not_block_the_operator(
             operator.wait_for_event("snapshot.copied")
             operator.wait_for_event("recording.begun")
             operator.wait_for_metrics('copy_failing{cluster="prod",store="misconfigured"} 1.0', "quorum_verdict{")
+            operator.wait_for(lambda: is_ready(operator), "readiness")
 
             assert operator.get("/readyz") == "prod: checked\n"
             assert operator.stop() == 0

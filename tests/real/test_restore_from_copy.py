@@ -20,6 +20,7 @@ from real.operator_process import OperatorUnderTest
 from real.peers.local_cluster import encoded
 from real.quiet_cron import cron_of_half_a_day_ago
 from real.recovering_nodes import Nodes
+from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import s3_section
 
 
@@ -33,6 +34,7 @@ def read_all_keys(cluster):
 def configure_stores(nodes, *, main, offsite):
     nodes.document["stores"] = [{"name": "main", **main}, {"name": "offsite", "prefix": "copies", **offsite}]
     nodes.document["clusters"][0].update(store="main", copies=[{"store": "offsite"}])
+    nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
     nodes.write()
 
 
@@ -97,6 +99,8 @@ def can_restore(store_settings, revision):
 def nodes(fresh_cluster, tmp_path):
     """A single member with one snapshot in each of two directory stores."""
     nodes = Nodes(fresh_cluster(size=1), tmp_path)
+    nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
+    nodes.write()
     nodes.fill_and_save()
     shutil.copytree(tmp_path / "store", tmp_path / "offsite/copies")
     configure_stores(

@@ -23,6 +23,7 @@ from fakes.blob_service import HttpWithHead
 from fakes.context import fake_context
 from fakes.loopback import listening
 from real.peers.azurite import ACCOUNT, ACCOUNT_KEY
+from real.slow_machine import LONG_STORE_TIMEOUTS
 from real.store_settings import MIB, upload
 
 BLOCK_BYTES = 512 * 1024
@@ -36,7 +37,7 @@ def container(azurite):
 
 @pytest.fixture
 def open_store(azurite, container, tmp_path):
-    defaults = azurite.settings(container, tmp_path) | {"block_size_bytes": BLOCK_BYTES}
+    defaults = azurite.settings(container, tmp_path) | {"block_size_bytes": BLOCK_BYTES, **LONG_STORE_TIMEOUTS}
 
     def open_store(*, allow_empty_segments=False, **settings):
         section = AzureSection(**(defaults | settings))

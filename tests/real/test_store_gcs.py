@@ -17,6 +17,7 @@ from etcd_dr.config.stores import GcsSection
 from etcd_dr.errors import Cancelled, ObjectExists, ObjectMissing, StoreError, StoreMisconfigured, StoreUnreachable
 from fakes.context import fake_context
 from fakes.gcs import disconnect, error_response, scripted_endpoint
+from real.slow_machine import LONG_STORE_TIMEOUTS
 
 PART_BYTES = 1 << 20
 BODY = random.Random(1).randbytes(2 * PART_BYTES + 100)
@@ -79,7 +80,8 @@ def bucket(gcs_server):
 @pytest.fixture
 def settings(gcs_server, gateway, bucket, tmp_path, monkeypatch):
     monkeypatch.setattr(client, "_MAX_DELAY_SECONDS", 0.01)
-    return gcs_server.settings(bucket, tmp_path) | {"endpoint": gateway.url, "part_size_bytes": PART_BYTES}
+    overrides = {"endpoint": gateway.url, "part_size_bytes": PART_BYTES, **LONG_STORE_TIMEOUTS}
+    return gcs_server.settings(bucket, tmp_path) | overrides
 
 
 @pytest.fixture

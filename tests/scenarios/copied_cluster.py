@@ -21,6 +21,7 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.changes import RecordedLog
 from fakes.context import fake_context
 from fakes.served_etcd import served
+from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
 from scenarios.command_line import CommandLine, Done
 from scenarios.world import World
 
@@ -41,7 +42,8 @@ class CopiedCluster:
         self.identity_file.chmod(0o600)
         self.settings: dict[str, Any] = {
             "name": "prod",
-            "etcd": {"endpoints": etcd.cluster.endpoints},
+            "etcd": {"endpoints": etcd.cluster.endpoints, **LONG_ETCD_TIMEOUTS},
+            "health": PATIENT,
             "store": "main",
             "copies": [{"store": "offsite"}],
         }

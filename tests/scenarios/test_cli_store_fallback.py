@@ -22,15 +22,24 @@ from scenarios.moments_world import RecordedWorld
 
 RUN_COMMAND = "import runpy; runpy.run_module('etcd_dr.cli', run_name='__main__')"
 HANG_MAIN_STORE = """
-import sys, threading
+import sys, threading, types
 from etcd_dr.adapters.stores import directory, time_limited
 
-time_limited.TIMEOUT_SECONDS = 5
+# The timeout expires as soon as a request hangs, and never for a request that is only slow.
+class RequestThread(threading.Thread):
+    is_hung = False
+
+    def join(self, timeout):
+        while self.is_alive() and not self.is_hung:
+            super().join(min(timeout, 0.01))
+
+time_limited.threading = types.SimpleNamespace(Thread=RequestThread)
 open_directory = directory.FileTree.open_directory
 
 def open_or_hang(tree, *arguments, **options):
     if tree.root.name == "main":
         print("blocked request", file=sys.stderr)
+        threading.current_thread().is_hung = True
         threading.Event().wait()
     return open_directory(tree, *arguments, **options)
 

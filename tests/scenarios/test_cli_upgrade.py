@@ -19,6 +19,7 @@ from fakes.backup_files import snapshot_bytes
 from fakes.data_directory import FakeDataDirectory
 from fakes.observations import row
 from fakes.served_etcd import served
+from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
 from rows import rows
 from scenarios.command_line import CommandLine, Done
 from scenarios.documented_json import differences, examples
@@ -310,7 +311,7 @@ def test_rollback_snapshot_is_copied_with_its_pin(shell: Shell, tmp_path: Path) 
     names = ("main", "offsite")
     for name in names:
         (tmp_path / name).mkdir()
-    cluster = {"name": "prod", "etcd": {"endpoints": shell.cluster.endpoints}}
+    cluster = {"name": "prod", "etcd": {"endpoints": shell.cluster.endpoints, **LONG_ETCD_TIMEOUTS}, "health": PATIENT}
     config = {
         "clusters": [{**cluster, "store": "main", "copies": [{"store": "offsite"}]}],
         "stores": [{"name": name, "directory": {"path": str(tmp_path / name)}} for name in names],

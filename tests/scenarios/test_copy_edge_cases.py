@@ -179,6 +179,8 @@ def test_data_that_another_copier_has_just_repaired_is_not_deleted(main, offsite
 
 
 def test_second_copier_can_run_between_any_two_requests_of_the_first(main, make_store, monkeypatch):
+    # A slow request would start parallel reads, which make the order of the requests unpredictable.
+    monkeypatch.setattr("etcd_dr.workflows.archive._SLOW_REQUEST_SECONDS", float("inf"))
     snapshot = main.save()
     main.pin(snapshot)
     reference = make_store("reference")

@@ -200,7 +200,9 @@ def newest_restorable_revision(store):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_stores_stay_safe_and_converge(tmp_path, seed):
+def test_stores_stay_safe_and_converge(tmp_path, seed, monkeypatch):
+    # A slow request would start parallel reads, which make the order of the requests unpredictable.
+    monkeypatch.setattr("etcd_dr.workflows.archive._SLOW_REQUEST_SECONDS", float("inf"))
     simulation = Simulation(tmp_path, seed)
 
     for _ in range(50):

@@ -412,7 +412,10 @@ def test_drill_makes_no_requests_to_the_copies_if_the_main_store_works(operator:
     assert operator.stores["offsite"].calls == []
 
 
-def test_recovery_lock_in_a_copy_postpones_defragmentation(operator: OperatorWithCopies) -> None:
+def test_recovery_lock_in_a_copy_postpones_defragmentation(
+    operator: OperatorWithCopies, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("etcd_dr.operator.defragmentation._COPY_READ_SECONDS", TIMEOUT_SECONDS)
     operator.back_up()
     for member in operator.fakes.cluster.members:
         member.database = bytes(10_000)

@@ -32,6 +32,7 @@ from fakes.clock import MORNING
 from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from fakes.loopback import closed_port, listening, server_tls
+from real.slow_machine import LONG_STORE_TIMEOUTS
 
 SIGNATURE = "c2VjcmV0"
 BLOCK_BYTES = 64 * 1024
@@ -68,6 +69,7 @@ def open_store(service, tmp_path):
     token_file = tmp_path / "sas-token"
     token_file.write_text(f"sp=rwdl&se=2026-01-31&sig={SIGNATURE}")
     defaults = {"container": "backups", "account": "prod", "endpoint": service.endpoint, "sas_token_file": token_file}
+    defaults |= LONG_STORE_TIMEOUTS
 
     def open_store(context=None, **settings):
         store = AzureObjectStore(AzureSection(**(defaults | settings)), context=context or fake_context())
@@ -162,11 +164,11 @@ def test_calls_get_two_attempts_until_an_outage_ends(service, open_store):
 
 
 def test_call_timeout_ends_the_retries(service, open_store, monkeypatch):
-    monkeypatch.setattr(retries, "_DELAYS_SECONDS", (0, 20))
+    monkeypatch.setattr(retries, "_DELAYS_SECONDS", (0, 601))
     service.responses = [failure(503, "ServerBusy")]
 
     with pytest.raises(StoreUnreachable):
-        list(open_store(call_timeout=timedelta(seconds=15)).list(""))
+        list(open_store(call_timeout=timedelta(seconds=600)).list(""))
 
     assert len(service.requests) == 2
 

@@ -29,6 +29,7 @@ from fakes.etcd_section import authority_in
 from fakes.gcs import disconnect, error_response, json_response, scripted_endpoint
 from fakes.loopback import closed_port, server_tls
 from real.peers.gcs_server import SERVICE_ACCOUNT, issue_token, reply_json, write_service_account
+from real.slow_machine import LONG_STORE_TIMEOUTS
 
 OBJECT = {
     "kind": "storage#object",
@@ -94,12 +95,11 @@ def context():
 @pytest.fixture
 def open_store(storage, key_file, context, monkeypatch):
     monkeypatch.setattr(client, "_MAX_DELAY_SECONDS", 0.01)
+    defaults = {"bucket": "backups", "endpoint": storage.url, "credentials_file": key_file, **LONG_STORE_TIMEOUTS}
     with ExitStack() as stack:
 
         def open_store(*, fail_fast=False, **settings):
-            section = GcsSection(
-                **{"bucket": "backups", "endpoint": storage.url, "credentials_file": key_file, **settings}
-            )
+            section = GcsSection(**(defaults | settings))
             store = GcsObjectStore(section, prefix="etcd", context=replace(context, fail_fast=fail_fast))
             return stack.enter_context(closing(store))
 
