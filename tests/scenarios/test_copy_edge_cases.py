@@ -228,6 +228,7 @@ def test_first_copy_of_several_weeks_covers_the_recovery_window_and_leaves_nothi
         main.record(base, since_seconds=number * period, until_seconds=(number + 1) * period)
 
     sync_store([main.archive], CopyDestination(offsite.archive, RetentionPolicy(keep_last=1), changes))
+    offsite.objects.deleted.clear()
     offsite.prune(changes, keep_last=1)
 
     (window,) = read_change_log(offsite.archive).recovery_windows(offsite.catalog.snapshots)
