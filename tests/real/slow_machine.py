@@ -1,4 +1,4 @@
-"""Settings for tests on a machine that is busy with others: what is slow is no finding, and is waited for."""
+"""Long timeouts and high latency thresholds for tests that run on an overloaded machine."""
 
 from __future__ import annotations
 
