@@ -274,6 +274,13 @@ class RevisionUnavailable(EtcdError):
     code = "etcd.revision_unavailable"
 
 
+class TransactionTooLarge(EtcdError):
+    """A transaction exceeds etcd's `--max-txn-ops` or `--max-request-bytes`."""
+
+    code = "etcd.transaction_too_large"
+    exit_status = 65
+
+
 class StreamBroken(EtcdError):
     """A snapshot stream was truncated, was too long or failed its checksum. No snapshot was saved."""
 
@@ -294,6 +301,26 @@ class NoUsableMember(EtcdError):
 
     code = "etcd.no_usable_member"
     retryable = True
+
+
+class KeyNotFound(EtcdDrError):
+    """The requested etcd key, deletion or undo record was not found."""
+
+    code = "keys.not_found"
+    exit_status = 66
+
+
+class KubernetesKeysProtected(UsageError):
+    """The key range contains Kubernetes objects, which must be restored through the API server or all together."""
+
+    code = "keys.kubernetes_data"
+
+
+class PrefixInUse(EtcdDrError):
+    """A Kubernetes cluster cannot be rolled back, because its key prefix is still being written to."""
+
+    code = "keys.prefix_in_use"
+    exit_status = 75
 
 
 class StoreError(EtcdDrError):

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Self
 
 from etcd_dr.domain.cluster import Alarm, Member
-from etcd_dr.domain.protobuf import MalformedProtobuf, decode_varint, parse_protobuf
+from etcd_dr.domain.protobuf import MalformedProtobuf, decode_varint, parse_protobuf, to_int64
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.domain.usage import Usage
 
@@ -40,7 +40,7 @@ class KeyVersion:
     """A write or deletion of a key at one revision.
 
     `version` is the number of writes to the key since it was created at `create_revision`. For a deletion, `version`
-    and `create_revision` are 0, and `value` is None.
+    and `create_revision` are 0, and `value` is None. `lease` is the ID of the key's lease, or 0 if it has no lease.
     """
 
     key: bytes
@@ -48,6 +48,7 @@ class KeyVersion:
     value: bytes | None
     create_revision: int = 0
     version: int = 0
+    lease: int = 0
 
     @classmethod
     def parse(cls, record: bytes | memoryview, *, deleted_at: int | None = None) -> Self:
@@ -61,7 +62,8 @@ class KeyVersion:
         numbers = message.integers
         if deleted_at is not None:
             return cls(key, deleted_at, None)
-        return cls(key, numbers.get(3, 0), message.byte_strings.get(5, b""), numbers.get(2, 0), numbers.get(4, 0))
+        value = message.byte_strings.get(5, b"")
+        return cls(key, numbers.get(3, 0), value, numbers.get(2, 0), numbers.get(4, 0), to_int64(numbers.get(6, 0)))
 
 
 def parse_record_key(record: bytes | memoryview) -> bytes:

@@ -174,5 +174,10 @@ def _is_kubernetes_event(key: bytes) -> bool:
 
 def _to_key_version(key_value: kv_pb2.KeyValue) -> KeyVersion:
     return KeyVersion(
-        key_value.key, key_value.mod_revision, key_value.value, key_value.create_revision, key_value.version
+        key_value.key,
+        key_value.mod_revision,
+        key_value.value,
+        key_value.create_revision,
+        key_value.version,
+        key_value.lease,
     )

@@ -340,7 +340,7 @@ class WalHistory:
             return KeyVersion(change.key, change.revision, None)
         created = 0 if life.created == UNKNOWN else life.created
         version = 0 if life.version == UNKNOWN else life.version
-        return KeyVersion(change.key, change.revision, self._value(change.key, life.put), created, version)
+        return KeyVersion(change.key, change.revision, self._value(change.key, life.put), created, version, life.lease)
 
     def _value(self, key: bytes, put: WalPut) -> bytes | None:
         if put.value_offset != _IN_DATABASE or self._database is None:

@@ -1,0 +1,1 @@
+"""Values and rules for inspecting and restoring etcd keys, whichever application wrote them."""
