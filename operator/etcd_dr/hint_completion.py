@@ -13,12 +13,22 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
-from etcd_dr.commands import ROOT
+from etcd_dr.commands import KEYS, ROOT
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _STANDALONE_COMMANDS = {"version", "demo", "docs", "keygen", "completion"}
 _CONFIG_ONLY_COMMANDS = {"operator", "notify test", "config check", "config show", "config unit"}
-_ENCRYPTING_COMMANDS = {"snapshot save", "snapshot import", "restore", "recover plan", "recover run", "recover resume"}
+_KEYS_COMMANDS = {command.full_name for command in KEYS.runnable_commands()}
+"""These commands suggest each other, so they all keep the options that `keys restore` needs for its undo record."""
+_ENCRYPTING_COMMANDS = {
+    "snapshot save",
+    "snapshot import",
+    "restore",
+    "recover plan",
+    "recover run",
+    "recover resume",
+    *_KEYS_COMMANDS,
+}
 _DECRYPTING_COMMANDS = {
     "snapshot verify",
     "snapshot fetch",
@@ -37,6 +47,7 @@ _DECRYPTING_COMMANDS = {
     "objects diff",
     "objects history",
     "objects restore",
+    *_KEYS_COMMANDS,
 }
 _VERIFIED_TLS_COMMANDS = {"restore", "recover run", "recover resume", "recover abort"}
 """Commands that reject --insecure-skip-tls-verify, because they must authenticate the cluster before modifying it."""
