@@ -46,11 +46,12 @@ FIELDS = {
     "etcdserverpb.SnapshotResponse": "1 message header, 2 uint64 remaining_bytes, 3 bytes blob, 4 string version",
     "etcdserverpb.WatchRequest": "1 message create_request, 2 message cancel_request, 3 message progress_request",
     "etcdserverpb.Compare": "1 enum result, 2 enum target, 3 bytes key, 6 int64 mod_revision",
-    "etcdserverpb.RequestOp": "3 message request_delete_range",
+    "etcdserverpb.RequestOp": "1 message request_range, 2 message request_put, 3 message request_delete_range",
+    "etcdserverpb.ResponseOp": "1 message response_range",
     "etcdserverpb.TxnRequest": "1 message* compare, 2 message* success",
-    "etcdserverpb.TxnResponse": "1 message header, 2 bool succeeded",
+    "etcdserverpb.TxnResponse": "1 message header, 2 bool succeeded, 3 message* responses",
     "etcdserverpb.WatchCreateRequest": "1 bytes key, 2 bytes range_end, 3 int64 start_revision, "
-    "4 bool progress_notify, 6 bool prev_kv, 7 int64 watch_id, 8 bool fragment",
+    "4 bool progress_notify, 5 enum* filters, 6 bool prev_kv, 7 int64 watch_id, 8 bool fragment",
     "etcdserverpb.WatchCancelRequest": "1 int64 watch_id",
     "etcdserverpb.WatchProgressRequest": "",
     "etcdserverpb.WatchResponse": "1 message header, 2 int64 watch_id, 3 bool created, 4 bool canceled, "
@@ -92,6 +93,7 @@ ENUMS = {
     "etcdserverpb.AlarmType": {"NONE": 0, "NOSPACE": 1, "CORRUPT": 2},
     "etcdserverpb.Compare.CompareResult": {"EQUAL": 0},
     "etcdserverpb.Compare.CompareTarget": {"VERSION": 0, "MOD": 2},
+    "etcdserverpb.WatchCreateRequest.FilterType": {"NOPUT": 0, "NODELETE": 1},
     "etcdserverpb.AlarmRequest.AlarmAction": {"GET": 0, "DEACTIVATE": 2},
     "etcdserverpb.DowngradeRequest.DowngradeAction": {"VALIDATE": 0},
 }
