@@ -28,6 +28,8 @@ ALIASES: Mapping[str, str] = {
     "config validate": "config check",
     "config view": "config show",
     **dict.fromkeys(("endpoint status", "etcd members", "etcd status", "get members", "member list"), "members"),
+    "keys ls": "keys list",
+    "keys show": "keys get",
     **dict.fromkeys(("objects get", "objects ls"), "objects list"),
     **dict.fromkeys(_LIST_ALIASES, "snapshot list"),
     **{f"get {noun}": "snapshot list" for noun in _SNAPSHOT_NOUNS},
@@ -75,6 +77,14 @@ _HASH = hint(
 _UNDELETE = _command_hint(
     "To restore deleted Kubernetes objects, run:", "objects restore -n NAMESPACE --before-deletion"
 )
+_UNDELETE_KEYS = _command_hint("To restore deleted etcd keys, run:", "keys restore --prefix PREFIX --before-deletion")
+KEYGEN_HINT = _command_hint(
+    "The `keys` commands work with the data in etcd. To generate an encryption or signing key, see:", "keygen --help"
+)
+PLAIN_KEYS_HINT = _command_hint(
+    "For data that does not belong to Kubernetes, use the `keys` commands. To list deleted keys, run:",
+    "keys list --all --deleted",
+)
 _LIST = _command_hint("To list the snapshots, run:", "snapshot list")
 _SHOW = _command_hint("To show the details of a snapshot, run:", "snapshot show ID")
 _MEMBERS = _command_hint("To list the members, run:", "members")
@@ -90,7 +100,13 @@ COMMAND_HINTS: Mapping[str, str] = {
     **dict.fromkeys(("copy", "snapshot cp", "snapshot sync"), _COPY),
     **dict.fromkeys(("forget", "prune"), _PRUNE),
     **dict.fromkeys(("endpoint hashkv", "hashkv", "snapshot hashkv"), _HASH),
-    **dict.fromkeys(("objects undelete", "objects undo", "objects recover", "undelete", "undo"), _UNDELETE),
+    **dict.fromkeys(("objects undelete", "objects undo", "objects recover"), _UNDELETE),
+    **dict.fromkeys(("keys undelete", "keys recover"), _UNDELETE_KEYS),
+    **{f"keys {verb}": KEYGEN_HINT for verb in ("add", "create", "gen", "generate", "new", "rotate")},
+    **dict.fromkeys(
+        ("keys del", "keys delete", "keys rm"), "etcd-dr does not provide this command. Use `etcdctl del`."
+    ),
+    "keys put": "etcd-dr does not provide this command. Use `etcdctl put`.",
     **dict.fromkeys(("defrag", "etcd defrag", "members defrag"), _DEFRAGMENT),
     "alarm": hint(
         _command_hint("To list the alarms, run:", "health"),
@@ -106,9 +122,15 @@ COMMAND_HINTS: Mapping[str, str] = {
         "To change the membership on Talos, use `talosctl etcd`.",
     ),
     "etcd-snapshot": hint(_SAVE, _LIST),
-    "get": hint(_LIST, _MEMBERS, "To read keys, use `etcdctl get`."),
+    "get": hint(
+        _command_hint("To read an earlier value of a key, run:", "keys get KEY --at TIME"),
+        _command_hint("To list the current keys under a prefix, run:", "keys list --prefix PREFIX --from now"),
+        _LIST,
+        _MEMBERS,
+    ),
     "init": _command_hint("A store does not need to be initialized. Take the first snapshot:", "snapshot save"),
     "install": "To install the operator, see `etcd-dr docs getting-started`.",
+    "key": hint(_command_hint("To inspect or restore etcd keys, see:", "keys --help"), KEYGEN_HINT),
     "logs": hint(
         "To read the operator's log, use `journalctl -u etcd-dr` or `kubectl logs deployment/etcd-dr`.", _HEALTH
     ),
@@ -134,6 +156,10 @@ COMMAND_HINTS: Mapping[str, str] = {
         _HEALTH,
         _command_hint("To check a snapshot file, run:", "snapshot status FILE"),
         _command_hint("To show the progress of a recovery, run:", "recover status"),
+    ),
+    "undelete": hint(_UNDELETE, _UNDELETE_KEYS),
+    "undo": hint(
+        _UNDELETE, _UNDELETE_KEYS, _command_hint("To list the key restores that can be reverted, run:", "keys undo")
     ),
     "unlock": _command_hint("Only a recovery takes a lock. To see who holds the lock, run:", "recover status"),
 }

@@ -129,6 +129,14 @@ class Screen:
         except UnicodeEncodeError:
             self.write(text.encode("ascii", "backslashreplace").decode("ascii"))
 
+    def write_bytes(self, data: bytes) -> None:
+        """Write the bytes without encoding or escaping them. Raises the same errors as `write`."""
+        with translate_write_errors(self.stream):
+            remaining = memoryview(data)
+            while remaining:  # With PYTHONUNBUFFERED, a write can be partial.
+                remaining = remaining[self.stream.buffer.write(remaining) :]
+            self.stream.buffer.flush()
+
     def line(self, text: str = "") -> None:
         self.write(f"{text}\n")
 

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import click
 
-from etcd_dr.command_aliases import OUTPUT_FLAGS, expand_alias
+from etcd_dr.command_aliases import KEYGEN_HINT, OUTPUT_FLAGS, expand_alias
 from etcd_dr.command_parser import Command, Group
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -23,7 +23,7 @@ OPTION_HINTS: Mapping[str, str] = {
     "--password": "Specify the password with --password-file FILE, or set ETCDCTL_PASSWORD.",
     "--password-command": "To decrypt snapshots, specify an age identity with --identity FILE.",
     **dict.fromkeys(("--debug", "--verbose", "--v", "-v"), "For debug output, use --log-level debug."),
-    "--hex": "Omit this option. etcd-dr does not print raw keys or values.",
+    "--hex": "Omit this option. etcd-dr escapes binary data in tables, and encodes it in base64 with -o json.",
     **dict.fromkeys(("--json", "--no-headers", "--short"), "For machine-readable output, use -o json."),
     **dict.fromkeys(("--no-color", "--color"), "To disable colors, set NO_COLOR=1."),
     "--insecure": "To skip the verification of the members' certificates, use --insecure-skip-tls-verify.",
@@ -50,6 +50,26 @@ _OPERATOR_POD = hint(
 )
 _RESTORES_EVERYTHING = "`etcd-dr restore` replaces the data of the entire cluster."
 _COMMAND_HINTS: Sequence[tuple[Sequence[str], Sequence[str], str]] = (
+    (
+        ["keys get", "keys history"],
+        ["--prefix", "--from-key", "--all"],
+        hint(
+            "This command reads a single key. To print the keys under a prefix with their values, run:",
+            ShellCommand("etcd-dr keys list --prefix PREFIX --show-values"),
+        ),
+    ),
+    (["keys"], ["--rev"], "To read the keys at a revision, use --at-revision N."),
+    (["keys"], ["--keys-only"], "Omit this option. `keys list` hides the values unless you specify --show-values."),
+    (["keys"], _NAMESPACE_FLAGS, "To select keys, use --prefix PREFIX. For Kubernetes objects, use `etcd-dr objects`."),
+    (["objects"], ["--prefix"], hint("To select etcd keys by prefix, see:", ShellCommand("etcd-dr keys --help"))),
+    (
+        ["restore"],
+        ["--prefix"],
+        hint(
+            f"{_RESTORES_EVERYTHING} To restore the deleted keys under one prefix, run:",
+            ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion"),
+        ),
+    ),
     (
         ["restore"],
         ["-n", "--namespace"],
@@ -138,6 +158,13 @@ def _command_specific_hint(flag: str, words: str) -> str:
 
 
 def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) -> str:
+    if command.full_name == "keys":
+        return KEYGEN_HINT
+    if isinstance(error, click.BadOptionUsage) and error.option_name == "--prefix":
+        return (
+            "Unlike in etcdctl, --prefix takes the prefix as its value, as in --prefix /app/. If you used a shell "
+            "variable, check that it is set. To select all keys, use --all."
+        )
     if isinstance(error, click.BadParameter):
         flags = error.param.opts if error.param is not None else []
         if "--output" in flags:

@@ -29,7 +29,7 @@ def test_what_only_looks_is_done_at_once(cli: CommandLine, said: str) -> None:
     habit, ours = cli(*said.split(), "--cluster", "-w", "json"), cli(*ALIASES[said].split(), "-w", "json")
 
     assert (habit.status, habit.err) == (ours.status, ours.err)
-    assert any(word in habit.err for word in ("endpoints", "store", "configuration"))
+    assert any(word in habit.err for word in ("endpoints", "store", "configuration", "KEY"))
 
 
 LISTS = ("snapshots", "snapshot list", "get snapshot", "describe backup", "snapshot get")
