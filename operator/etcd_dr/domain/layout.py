@@ -156,3 +156,17 @@ class ClusterLayout:
     def recording(self, snapshot_id: SnapshotId) -> str:
         """Return the key prefix for the change log recording that starts at this snapshot."""
         return f"{self.changes}{snapshot_id}/"
+
+    @property
+    def undo(self) -> str:
+        """The prefix of the records that `keys undo` uses to revert a restore."""
+        return f"{self.root}undo/"
+
+    def undo_data(self, undo_id: str) -> str:
+        return f"{self.undo}{undo_id}/{DATA_NAME}"
+
+    def undo_record(self, undo_id: str) -> str:
+        return f"{self.undo}{undo_id}/record.json"
+
+    def undo_outcome(self, undo_id: str) -> str:
+        return f"{self.undo}{undo_id}/finished.json"

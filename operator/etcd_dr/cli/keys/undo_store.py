@@ -1,0 +1,297 @@
+"""Gives `keys restore` and `keys undo` access to the undo records, and reports problems with the store.
+
+A plan that overwrites or deletes keys cannot run without an undo record. A plan that only creates keys loses nothing,
+so an unusable store does not stop it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.identity_files import known_keys
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.process import whoami
+from etcd_dr.domain.keys.plan import KeyAction
+from etcd_dr.domain.keys.query import PastQuery
+from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.undo import describe_request
+from etcd_dr.domain.keys.undo_jobs import UndoJob, UndoJobStatus, find_unfinished_job
+from etcd_dr.domain.snapshots.keys import AvailableKeys
+from etcd_dr.domain.snapshots.manifest import recipients_of
+from etcd_dr.domain.text import format_count
+from etcd_dr.errors import Cancelled, ConfigError, DecryptionFailed, EtcdDrError, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.keys import KeyClient
+from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.workflows.keys.apply import KeyApplyResult, TransactionLimits
+from etcd_dr.workflows.keys.past import PastRange
+from etcd_dr.workflows.keys.plan import KeyRestorePlan
+from etcd_dr.workflows.keys.table import open_key_table
+from etcd_dr.workflows.keys.undo_deletions import find_own_deletions
+from etcd_dr.workflows.keys.undo_plan import open_revert_plan
+from etcd_dr.workflows.keys.undo_read import UndoCatalog, decode_key_range, read_undo_catalog
+from etcd_dr.workflows.keys.undo_save import SavedUndo, UndoOrigin, check_undo_store, save_outcome, save_undo
+
+
+@dataclass(frozen=True, slots=True)
+class UndoPlan:
+    """A plan that reverts `job`. `past` has the old values of the keys that the job wrote, and no other keys."""
+
+    plan: KeyRestorePlan
+    job: UndoJob
+    past: PastRange
+    request: str
+    resumes: UndoJob | None
+
+    @property
+    def changed_keys(self) -> list[bytes]:
+        """The keys that are kept because they have changed since the job."""
+        return [entry.key for entry in self.plan.entries(KeyAction.KEPT_CHANGED)]
+
+
+@contextmanager
+def open_undo_store(invocation: Invocation, context: Context, client: KeyClient | None = None) -> Iterator[UndoStore]:
+    """Open the undo records. The stores are opened on first use. Listing the jobs does not require `client`."""
+    with ExitStack() as stack:
+        yield UndoStore(invocation, context, client, stack)
+
+
+class UndoStore:
+    def __init__(self, invocation: Invocation, context: Context, client: KeyClient | None, stack: ExitStack) -> None:
+        self._invocation = invocation
+        self._context = context
+        self._optional_client = client
+        self._stack = stack
+        self._can_save = True
+
+    def list_jobs(self) -> tuple[UndoJob, ...]:
+        """Return the jobs, newest first, and warn about unreadable records."""
+        for undo_id, error in self._catalog.unreadable.items():
+            self._warn(f"cannot read undo record {undo_id}: {error.message}")
+        return self._catalog.jobs
+
+    def key_range_of(self, job: UndoJob) -> KeyRange | None:
+        """Return the range that a job wrote to, or None if it cannot be decrypted."""
+        record = job.runs[0].record
+        recipients = recipients_of(record.stages)
+        # An identity that uses a plugin or a passphrase could prompt once for each job.
+        if not recipients or recipients & self._keys.recipients:
+            with suppress(SnapshotDamaged, UnsupportedFormat, DecryptionFailed):
+                return decode_key_range(record, self._toolset.decoder)
+        return None
+
+    def find_resumable(self, request: str, key_range: KeyRange) -> UndoJob | None:
+        """Return the interrupted job that this request continues, if there is one."""
+        if not self._readable_jobs:
+            return None
+        status = self._client.status(key_range)
+        now = self._context.clock.now()
+        job = find_unfinished_job(
+            self._readable_jobs, request, cluster_id=status.cluster_id, revision=status.revision, now=now
+        )
+        if job is not None and not job.is_trusted:
+            self._warn(
+                f"the same command was interrupted earlier, but its undo record {job.id} has no trusted signature. "
+                "This run selects its source again, and must be undone separately."
+            )
+            return None
+        return job
+
+    def ignored_revisions(self, key_range: KeyRange, *, from_: str | None = None) -> tuple[range, ...]:
+        """Return the revisions of etcd-dr's own deletions. A file or snapshot in `from_` may have another history."""
+        if from_ not in (None, "now") or not self._readable_jobs:
+            return ()
+        return find_own_deletions(self._access.archive, self._readable_jobs, self._client, key_range)
+
+    @contextmanager
+    def open_plan(self, undo_id: str, *, overwrite: bool, trust_unsigned: Collection[str] = ()) -> Iterator[UndoPlan]:
+        job = self._catalog.select(undo_id, trust_unsigned=trust_unsigned)
+        self._warn_of_unknown_runs(job)
+        scratch = self._toolset.scratch
+        with open_revert_plan(
+            self._access.archive, job, self._client, overwrite=overwrite, decoder=self._toolset.decoder, scratch=scratch
+        ) as revert:
+            plan = revert.plan
+            if revert.uncertain_count:
+                self._warn(
+                    f"cannot confirm that the restore wrote {format_count(revert.uncertain_count, 'key')} in this "
+                    "plan, because it was interrupted and etcd's history has since been compacted. Review the plan "
+                    "for changes that another client made."
+                )
+            request = describe_request("undo", job.id, overwrite)
+            with open_key_table((entry.wanted for entry in plan if entry.wanted), scratch=scratch) as old_values:
+                past = PastRange(
+                    plan.destination,
+                    old_values,
+                    f"undo record {job.id}",
+                    job.runs[0].record.revision,
+                    taken_at=job.started_at,
+                    cluster_id=plan.cluster_id,
+                    is_complete=False,
+                )
+                yield UndoPlan(plan, job, past, request, self.find_resumable(request, plan.destination))
+
+    def _warn_of_unknown_runs(self, job: UndoJob) -> None:
+        unreadable = [f"undo record {undo_id}" for undo_id in self._catalog.unreadable]
+        unreadable += [f"store {name}" for name in self._catalog.skipped_stores]
+        if unreadable and job.status is UndoJobStatus.UNFINISHED:
+            self._warn(
+                f"cannot read {', '.join(unreadable)}. If the restore was resumed, this plan may revert only its "
+                "first part."
+            )
+
+    def check(self, plan: KeyRestorePlan) -> None:
+        """Check that the plan's undo record can be saved, and report what undoing it will require."""
+        if not plan.write_count:
+            return
+        with self._require_record_if_destructive(plan):
+            self._require_store()
+            recipients = recipients_of(self._toolset.encoder.stages)
+            check_undo_store(self._access.archive, plan.cluster_id)
+            if recipients and not recipients & self._keys.recipients:
+                self._invocation.note(
+                    "note: the undo record is encrypted. To undo this change, you will need the age identity "
+                    f"(private key) for {' or '.join(sorted(recipients))}."
+                )
+            if not self._signs_trusted_records:
+                self._warn(
+                    "this machine has no trusted signing key, so undoing this change will require --trust-unsigned. "
+                    "To sign the undo record, specify --signing-key FILE."
+                )
+
+    def save(
+        self,
+        plan: KeyRestorePlan,
+        *,
+        request: str,
+        pinned: PastQuery | None = None,
+        resumes: UndoJob | None = None,
+        undoes: UndoJob | None = None,
+    ) -> SavedUndo | None:
+        """Save the plan's undo record. Returns None if the plan needs no record and none was saved."""
+        closes_job = resumes is not None or (undoes is not None and undoes.undone_by is None)
+        if not plan.is_destructive and not (self._can_save and (plan.write_count or closes_job)):
+            return None
+        saved = None
+        with self._require_record_if_destructive(plan):
+            self._require_store()
+            archive = self._access.archive
+            origin = UndoOrigin(request, whoami(), pinned, resumes, undoes)
+            saved = save_undo(archive, plan, origin, encoder=self._toolset.encoder)
+            if saved.archive.name != archive.name:
+                self._warn(f"cannot use store {archive.name}, so the undo record was saved in {saved.archive.name}.")
+        return saved
+
+    def command(self, saved: SavedUndo) -> ShellCommand:
+        """Return the command that reverts the job."""
+        command = f"etcd-dr keys undo {saved.id}"
+        if recipients_of(saved.record.stages) and not self._access.target.encryption.identity_files:
+            command += " --identity FILE"
+        if not self._signs_trusted_records:
+            command += f" --trust-unsigned {saved.id}"
+        return ShellCommand(command)
+
+    def finish(self, saved: SavedUndo | None, plan: KeyRestorePlan, result: KeyApplyResult) -> None:
+        """Record the result, also after an interruption. A failure causes only a warning."""
+        if saved is None:
+            return
+        # The stores are opened again, because a canceled context can reject further requests.
+        context = replace(self._context, cancellation=CancellationSwitch())
+        try:
+            with ExitStack() as stack:
+                access = self._access
+                if self._context.cancellation.is_cancelled:
+                    invocation = self._invocation.with_cluster(access.cluster)
+                    access = stack.enter_context(open_cluster(invocation, context, all_stores=True))
+                save_outcome(access.archive, saved, plan, result)
+        except EtcdDrError as error:
+            self._warn(
+                f"cannot add the result to undo record {saved.id}: {error.message}. The change can still be undone, "
+                "but it is listed as unfinished.",
+                error.next_step,
+            )
+
+    def close_job(self, job: UndoJob, plan: KeyRestorePlan, *, request: str) -> None:
+        """Mark an interrupted job as finished, if its new plan has no writes left."""
+        saved = self.save(plan, request=request, pinned=job.pinned, resumes=job)
+        self.finish(saved, plan, KeyApplyResult(0, TransactionLimits()))
+
+    @contextmanager
+    def _require_record_if_destructive(self, plan: KeyRestorePlan) -> Iterator[None]:
+        try:
+            yield
+        except Cancelled:
+            raise
+        except EtcdDrError as error:
+            if plan.is_destructive:
+                error.message = f"cannot save the values that would be overwritten or deleted: {error.message}"
+                error.next_step = hint("No key was changed.", error.next_step)
+                raise
+            self._can_save = False
+            message = f"no undo record is saved, so `keys undo` cannot revert this run: {error.message}."
+            if self._has_store:
+                self._warn(message, "No existing key is changed.")
+            else:
+                self._invocation.note(f"note: {message}")
+
+    def _require_store(self) -> None:
+        if not self._has_store:
+            raise ConfigError(
+                "no store is configured",
+                next_step="Specify the cluster's store, or an empty directory with --store DIRECTORY. Also specify "
+                "--recipient PUBLIC-KEY to encrypt the saved values, or --no-encryption.",
+            )
+
+    def _warn(self, *sentences: str) -> None:
+        self._invocation.warn(self._invocation.hints.complete(hint(*sentences)))
+
+    @property
+    def _client(self) -> KeyClient:
+        if self._optional_client is None:
+            raise AssertionError("this operation requires a connection to etcd")
+        return self._optional_client
+
+    @property
+    def _has_store(self) -> bool:
+        return self._invocation.target().store is not None
+
+    @property
+    def _signs_trusted_records(self) -> bool:
+        signatures = self._access.store.signatures
+        return not signatures.are_required or signatures.trusts(signatures.public_key) is not None
+
+    @cached_property
+    def _access(self) -> ClusterAccess:
+        by_members = self._optional_client is not None
+        return self._stack.enter_context(
+            open_cluster(self._invocation, self._context, by_members=by_members, all_stores=True)
+        )
+
+    @cached_property
+    def _toolset(self) -> ConfiguredToolset:
+        return self._access.toolset
+
+    @cached_property
+    def _keys(self) -> AvailableKeys:
+        return known_keys(self._access.target.encryption)
+
+    @cached_property
+    def _catalog(self) -> UndoCatalog:
+        return read_undo_catalog(self._access.archive)
+
+    @cached_property
+    def _readable_jobs(self) -> tuple[UndoJob, ...]:
+        """The jobs, or an empty tuple if no store can be read."""
+        try:
+            return self._catalog.jobs if self._has_store else ()
+        except Cancelled:
+            raise
+        except EtcdDrError as error:
+            self._warn(f"cannot read the undo records, so earlier restores are not taken into account: {error.message}")
+            return ()

@@ -1,0 +1,73 @@
+"""Finds the revisions at which `keys restore --prune` or `keys undo` deleted keys.
+
+A cluster that is recreated or restored can keep its ID and use a revision number again. A recorded revision therefore
+counts only if etcd's history or the change log confirms it. If in doubt, a deletion is attributed to another client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import timedelta
+from functools import cache
+
+from etcd_dr.domain.changes.change_log import Segment
+from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.undo import UndoOutcome, UndoRecord, digest_deletions, spans_contain
+from etcd_dr.domain.keys.undo_jobs import UndoJob
+from etcd_dr.errors import AccessDenied, RevisionUnavailable
+from etcd_dr.ports.keys import KeyClient
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import list_changes
+
+_CLOCK_TOLERANCE = timedelta(seconds=5)
+
+
+def find_own_deletions(
+    archive: Archive, jobs: Iterable[UndoJob], client: KeyClient, key_range: KeyRange
+) -> tuple[range, ...]:
+    status = client.status(key_range)
+    list_segments = cache(lambda: list_changes(archive))
+    revisions = []
+    for run in (run for job in jobs for run in job.runs):
+        outcome = run.outcome
+        if outcome is None or not outcome.deletion_revisions or not run.signature.is_acceptable:
+            continue
+        spans = outcome.deletion_revisions
+        if not run.may_belong_to(status.cluster_id, status.revision) or spans[-1].last > status.revision:
+            continue
+        archive.context.raise_if_cancelled()
+        try:
+            is_confirmed = _matches_history(outcome, client, key_range)
+        except (RevisionUnavailable, AccessDenied):
+            is_confirmed = _matches_change_log(run.record, outcome, list_segments())
+        if is_confirmed:
+            revisions += [range(span.first, span.last + 1) for span in spans]
+    return tuple(sorted(revisions, key=lambda span: span.start))
+
+
+def _matches_history(outcome: UndoOutcome, client: KeyClient, key_range: KeyRange) -> bool:
+    spans = outcome.deletion_revisions
+    # The run's own range is encrypted, and it may extend beyond `key_range`.
+    for searched_range in (key_range, KeyRange(b"")):
+        changes = client.read_changes(searched_range, after=spans[0].first - 1, until=spans[-1].last)
+        deletions = [
+            (change.revision, change.key)
+            for change in changes
+            if change.value is None and spans_contain(spans, change.revision)
+        ]
+        if not deletions:
+            return False
+        if digest_deletions(outcome.id, deletions) == outcome.deletions_digest:
+            return True
+    return False
+
+
+def _matches_change_log(record: UndoRecord, outcome: UndoOutcome, segments: Sequence[Segment]) -> bool:
+    """Return whether the change log has the deletions' revisions, and only from the time of the run."""
+    first = outcome.deletion_revisions[0].first
+    last = outcome.deletion_revisions[-1].last
+    names = [segment.name for segment in segments if max(first, segment.name.first) <= min(last, segment.name.last)]
+    return bool(names) and all(
+        name.since - outcome.finished_at <= _CLOCK_TOLERANCE and record.created_at - name.until <= _CLOCK_TOLERANCE
+        for name in names
+    )
