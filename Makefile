@@ -69,7 +69,7 @@ tools: $(VENV_STAMP) ## Download etcd 3.4 and 3.5, Prometheus, age and zstd for 
 
 tools-quick: tools
 
-tools-all: $(VENV_STAMP) ## Also install a browser, MinIO, Azurite, fake-gcs-server, and etcd 3.6 and 3.7 (requires micromamba, npm and Go)
+tools-all: $(VENV_STAMP) ## Also install a browser, MinIO, CoreDNS, Azurite, fake-gcs-server, and etcd 3.6 and 3.7 (requires micromamba, npm and Go)
 	@$(TOOLS) --ci
 
 tools-ci: tools-all

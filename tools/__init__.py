@@ -9,6 +9,7 @@
     .tools/envtest/kube-apiserver                    if a compressed binary is available (see tools/envtest.py)
     .tools/chromium-<suite>, .tools/bin/chromium     to test the status page if Chromium is not installed
     .tools/bin/minio                                 an S3 server with Object Lock and lifecycle rules (via micromamba)
+    .tools/bin/coredns                               a DNS server that reads its records from etcd (via micromamba)
     .tools/azurite, .tools/bin/azurite-blob          an emulator of Azure Blob Storage (via npm)
     .tools/bin/fake-gcs-server                       an emulator of Google Cloud Storage (via Go)
     .tools/kubernetes-validate                       Kubernetes schemas for validating the chart's manifests
