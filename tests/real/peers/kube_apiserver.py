@@ -199,6 +199,25 @@ class KubeApiserver(Server):
         return path
 
 
+class TenantApiserver(KubeApiserver):
+    """An API server that stores its objects under `prefix` in a shared etcd cluster, which the caller manages."""
+
+    def __init__(self, directory: Path, *, program: Path, etcd: LocalCluster, prefix: str) -> None:
+        super().__init__(directory, program=program, etcd_binaries=etcd.binaries)
+        self.etcd = etcd
+        self._prefix = prefix
+
+    def __enter__(self) -> Self:
+        return Server.__enter__(self)
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def command_line(self) -> list[str | Path]:
+        # Restore the default reconciler, so that the server renews its master lease as it does in production.
+        return [*super().command_line(), f"--etcd-prefix={self._prefix}", "--endpoint-reconciler-type=lease"]
+
+
 def _issue_token(api: Any, namespace: str, name: str, *, seconds: int) -> str:
     from kubernetes import client  # noqa: PLC0415 - a second of work that only users of the server pay
 
