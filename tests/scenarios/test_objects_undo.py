@@ -23,11 +23,14 @@ from etcd_dr.domain.text import format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import ApiDenied, NoUsableMember, SnapshotNotFound, UsageError
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.keys.databases import (
+    OpenDatabase,
+)
 from etcd_dr.workflows.objects.draft import ObjectRestoreRequest, RestoreDraft, draft_restore
 from etcd_dr.workflows.objects.find import ClusterChoice, ObjectHistory
 from etcd_dr.workflows.objects.logged import LoggedObjects
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
-from etcd_dr.workflows.objects.sources import HistoryWindow, ObjectSources, OpenDatabase
+from etcd_dr.workflows.objects.sources import ObjectSources, ObjectWindow
 from fakes.changes import RecordedLog
 from fakes.etcd_history import EtcdHistory
 from fakes.object_server import FakeObjectServer
@@ -53,7 +56,7 @@ def undo(wanted: ObjectSelector, places: ObjectSources, server: FakeObjectServer
 def shelf(looked: list[str], **places: str) -> ObjectSources:
     """Return places by their names, the newest first, in which the ConfigMap is `missing`, `alive` or `deleted`."""
 
-    def minutes(_limit: int) -> Iterator[HistoryWindow]:
+    def minutes(_limit: int) -> Iterator[ObjectWindow]:
         for name, state in places.items():
             history, (key, value) = EtcdHistory(), entry("ConfigMap/settings", uid="old")
             for namespace in ("default", "kube-system", "shop"):
@@ -62,7 +65,7 @@ def shelf(looked: list[str], **places: str) -> ObjectSources:
                 history.transact([(key, each)])
             looked.append(name)
             with boltdb.open_versions(file_of(history)) as versions:
-                yield HistoryWindow.of(OpenDatabase(versions, name), from_argument="" if name == "member" else name)
+                yield ObjectWindow.of(OpenDatabase(versions, name), from_argument="" if name == "member" else name)
 
     return ObjectSources(ExitStack, minutes, lambda: bool(places))
 
@@ -160,7 +163,7 @@ class ShopWorld(RecordedWorld):
     def logged(self, *members: object) -> LoggedObjects:
         return LoggedObjects(read_change_log(self.archive), self.catalog, self.ports, *members)
 
-    def undo(self, wanted: ObjectSelector, *, latest: HistoryWindow | None = None) -> RestoreDraft:
+    def undo(self, wanted: ObjectSelector, *, latest: ObjectWindow | None = None) -> RestoreDraft:
         """Plan an undo from the log; `latest`: a member answers first."""
         deletions = partial(self.logged().deletions, wanted)
         places = ObjectSources(
@@ -194,7 +197,7 @@ def test_pod_that_went_this_minute_hides_no_older_deletion(world: ShopWorld) -> 
 
     with boltdb.open_versions(world.database.to_bytes()) as member:
         for wanted in (SHOP, ObjectSelector()):
-            draft = world.undo(wanted, latest=HistoryWindow("etcd", member))
+            draft = world.undo(wanted, latest=ObjectWindow("etcd", member))
             assert {each.stored.name for each in draft.plan} >= {"shop", "settings"}
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.health import complete_finding_hints, finding_block, parse_duration_option
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.objects.options import is_data_directory
+from etcd_dr.cli.keys.resolver import is_data_directory
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, Table, hint_block, hint_cell, key_value_table, table
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import NoProgress

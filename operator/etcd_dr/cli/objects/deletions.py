@@ -29,7 +29,8 @@ from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.objects.logged import LoggedObjects, UnrecordedInterval  # Loads numpy.
+    from etcd_dr.workflows.keys.logged import UnrecordedInterval  # Loads numpy.
+    from etcd_dr.workflows.objects.logged import LoggedObjects
 
 _BURST_INTERVAL = timedelta(minutes=1)
 """The maximum time between two deletions in a namespace for them to be treated as one incident."""

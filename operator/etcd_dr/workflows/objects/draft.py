@@ -19,6 +19,9 @@ from etcd_dr.domain.text import format_count
 from etcd_dr.errors import ApiDenied, RevisionUnavailable, SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.kubernetes import ObjectServer
+from etcd_dr.workflows.keys.windows import (
+    MAX_SEARCHED_SNAPSHOTS,
+)
 from etcd_dr.workflows.objects.find import (
     ClusterChoice,
     MatchedObjects,
@@ -29,7 +32,7 @@ from etcd_dr.workflows.objects.find import (
     find_live,
 )
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, live_system_uid, plan_restore
-from etcd_dr.workflows.objects.sources import MAX_SEARCHED_SNAPSHOTS, HistoryWindow, ObjectSources, find_past_objects
+from etcd_dr.workflows.objects.sources import ObjectSources, ObjectWindow, find_past_objects
 
 _CONTAINER_KINDS = {"namespaces": "namespace", CRD_RESOURCE: "crd"}
 """Maps each resource type that contains other objects to its KIND on the command line.
@@ -267,7 +270,7 @@ def _draft_undo(
 
 
 def _draft_undo_from(
-    window: HistoryWindow, request: ObjectRestoreRequest, server: ObjectServer, warn: Callable[[str], object]
+    window: ObjectWindow, request: ObjectRestoreRequest, server: ObjectServer, warn: Callable[[str], object]
 ) -> RestoreDraft | None:
     """Draft a plan that restores deleted objects from the history in `window`.
 
@@ -330,7 +333,7 @@ def _check_permissions(plan: Sequence[PlannedObject], server: ObjectServer) -> N
         )
 
 
-def _check_cluster(window: HistoryWindow, objects: ObjectHistory, server: ObjectServer) -> None:
+def _check_cluster(window: ObjectWindow, objects: ObjectHistory, server: ObjectServer) -> None:
     """Raise UsageError if etcd and the API server belong to different clusters, which is almost always a mistake."""
     live = live_system_uid(server)
     if objects.uid and live and objects.uid != live:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.errors import SnapshotDamaged, UnsupportedFormat
-from etcd_dr.workflows.objects.data_directory import find_data_directory
+from etcd_dr.workflows.keys.data_directory import find_data_directory
 from fakes.data_directory import FakeDataDirectory, opened
 from fakes.member_log import put, revoke, update
 from rows import bend

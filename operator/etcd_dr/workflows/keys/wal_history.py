@@ -16,7 +16,7 @@ from pathlib import Path
 
 from etcd_dr.boltdb.peek import FileVersions
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.objects.wal_replay import (
+from etcd_dr.domain.keys.wal_replay import (
     UNKNOWN,
     KeyChange,
     KeyStates,
@@ -179,7 +179,7 @@ class WalHistory:
 
     The database provides all key versions since its last compaction. The WAL provides the older changes that compaction
     removed from the database. It also provides the committed changes after `applied`, which is the last Raft index that
-    was applied to the database. `domain/objects/wal_replay.py` assigns revisions to the changes from the WAL.
+    was applied to the database. `domain/keys/wal_replay.py` assigns revisions to the changes from the WAL.
 
     If a key's state at a revision is unknown, the key is omitted from the results rather than shown with a stale value.
     Methods can raise OSError and the same errors as `FileVersions`.

@@ -28,8 +28,8 @@ from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.workflows.objects.sources import OpenDatabase
-from etcd_dr.workflows.objects.wal_history import MemberWal, WalHistory, exempt_from_gc, list_wal_files, open_wal
+from etcd_dr.workflows.keys.databases import OpenDatabase
+from etcd_dr.workflows.keys.wal_history import MemberWal, WalHistory, exempt_from_gc, list_wal_files, open_wal
 
 _IDLE_THRESHOLD = timedelta(minutes=1)
 """The time without modifications after which a database is assumed not to be in use.

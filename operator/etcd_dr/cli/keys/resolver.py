@@ -1,0 +1,186 @@
+"""Resolves the source options that the `keys` and `objects` commands share.
+
+If neither `--from` nor `--at` is specified, the commands read the newest verified snapshot, or the running cluster if
+no store is configured.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from etcd_dr.adapters.context import configure_allocator
+from etcd_dr.cli.cluster_access import open_cluster
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
+from etcd_dr.cli.snapshots.status import detect_plain_database
+from etcd_dr.commands import (
+    RestorePointOptions,
+)
+from etcd_dr.config.target import Target
+from etcd_dr.domain.backup_names import parse_backup_name
+from etcd_dr.domain.changes.change_log import ChangeLog
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.text import escape_unprintable
+from etcd_dr.errors import UsageError
+from etcd_dr.ports.context import Context
+from etcd_dr.wiring.members import connect_etcd, make_scratch
+from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.keys.databases import (
+    OpenDatabase,
+    open_examined,
+    open_file,
+    open_live_snapshot,
+    open_stored,
+)
+
+if TYPE_CHECKING:
+    from etcd_dr.workflows.keys.logged import LoggedKeys  # Loads numpy.
+
+
+def is_data_directory(path: str) -> bool:
+    """Return whether `path` is an etcd data directory.
+
+    If the path is inaccessible, return True, so that the caller tries to open it and reports the underlying error.
+    """
+    try:
+        return any(Path(path, part).is_dir() for part in ("member", "snap", "wal"))
+    except OSError:
+        return True
+
+
+def _open_member_data(
+    invocation: Invocation, path: Path, context: Context
+) -> AbstractContextManager[OpenDatabase] | None:
+    """Return a context manager that opens an etcd member's database, or None if `path` has no member data.
+
+    As in etcd, the `ETCD_WAL_DIR` environment variable can specify a separate WAL directory.
+    """
+    with suppress(OSError):
+        if path.name != "db" and path.is_file():
+            return None
+    from etcd_dr.workflows.keys.data_directory import find_data_directory, open_data_directory  # Loads numpy.
+
+    wal = invocation.environment.get("ETCD_WAL_DIR")
+    data_dir = find_data_directory(path, wal=Path(wal) if wal else None)
+    if data_dir is None:
+        return None
+
+    return open_data_directory(
+        data_dir,
+        scratch=make_scratch(Target()),
+        warn=lambda text: invocation.note(escape_unprintable(text)),
+        context=context,
+    )
+
+
+class DatabaseResolver:
+    """Opens the database that `--from` or `--at` selects, and the cluster's change log."""
+
+    def __init__(
+        self,
+        invocation: Invocation,
+        context: Context,
+        *,
+        from_: str | None,
+        at: str | None,
+        trusted: Sequence[str] | None,
+    ) -> None:
+        self._invocation = invocation
+        self._context = context
+        self._trusted = list(trusted or ())
+        self._at = at
+        self._from = from_ or default_selector(trusted, at=at)
+        self._cached_listings: tuple[Catalog, ChangeLog] | None = None
+
+    @property
+    def is_explicit(self) -> bool:
+        return self._from is not None or self._at is not None
+
+    @property
+    def _path(self) -> Path | None:
+        """The file or data directory that `--from` specifies, or None if it specifies another kind of source."""
+        source = self._from
+        if source is None:
+            return None
+        is_id = os.sep not in source and "." not in source  # Snapshot IDs contain no dots.
+        return Path(source) if not is_id or Path(source).is_file() or is_data_directory(source) else None
+
+    @property
+    def _selects_cluster(self) -> bool:
+        if self.is_explicit:
+            return self._from == "now" and self._path is None
+        return self._invocation.target().store is None
+
+    def _has_members(self) -> bool:
+        target = self._invocation.target()
+        return target.etcd is not None or target.talos is not None
+
+    def _has_sources(self) -> bool:
+        return self._has_members() or self._invocation.target().store is not None
+
+    def open_database(self) -> AbstractContextManager[OpenDatabase]:
+        reject_combination({"--from": self._from, "--at": self._at})
+        if (path := self._path) is not None:
+            return self._open_file(path)
+        if self._selects_cluster:
+            return open_live_snapshot(ConfiguredToolset(self._invocation.target(), self._context))
+        return self._open_stored(RestorePointOptions(snapshot=self._from, at=self._at))
+
+    @contextmanager
+    def _open_stored(self, choice: RestorePointOptions) -> Iterator[OpenDatabase]:
+        selector = parse_choice(choice, default="latest-verified")
+        with open_cluster(self._invocation, self._context, all_stores=True) as access:
+            catalog = read_trusted_catalog(access, self._trusted)
+            restore_point = resolve_restore_point(self._invocation, access, catalog, selector)
+            tools = ConfiguredToolset(access.target, self._context, access.archive)
+            if restore_point.segments:
+                from etcd_dr.workflows.keys.logged import open_logged  # Loads numpy.
+
+                with open_logged(restore_point, dependencies=tools) as built:
+                    yield built
+            else:
+                with open_stored(restore_point.snapshot, dependencies=tools) as database:
+                    yield database
+
+    def _open_file(self, path: Path) -> AbstractContextManager[OpenDatabase]:
+        if (opened := _open_member_data(self._invocation, path, self._context)) is not None:
+            return opened
+        if detect_plain_database(path) is not None:
+            taken_at = parse_backup_name(path.name).taken_at or datetime.fromtimestamp(path.stat().st_mtime, UTC)
+            return open_examined(path, name=str(path), taken_at=taken_at, context=self._context)
+
+        tools = ConfiguredToolset(Target(encryption=self._invocation.encryption()), self._context)
+        return open_file(path, dependencies=tools.with_identities())
+
+    @contextmanager
+    def open_log(self, *, query_members: bool = True) -> Iterator[LoggedKeys]:
+        from etcd_dr.workflows.keys.logged import LoggedKeys  # Loads numpy.
+
+        configure_allocator()  # Worker threads may read a week of changes in chunks of several megabytes.
+        with open_cluster(self._invocation, self._context, all_stores=True) as access:
+            if self._cached_listings is None:
+                self._cached_listings = read_trusted_catalog(access, self._trusted), read_change_log(access.archive)
+            catalog, log = self._cached_listings
+            tools = ConfiguredToolset(access.target, self._context, access.archive)
+            etcd = access.target.etcd if query_members else None
+            members = connect_etcd(etcd, self._context) if etcd is not None else None
+            yield LoggedKeys(log, catalog, tools, members, warn=self._print_note)
+
+    def _print_note(self, text: str) -> None:
+        self._invocation.note(escape_unprintable(text))
+
+
+def reject_combination(options: Mapping[str, object]) -> None:
+    """Raise UsageError if both options are specified. `options` maps two flags to their values, or to None."""
+    if None not in options.values():
+        raise UsageError(
+            "these options cannot be used together",
+            subject=" and ".join(options),
+            next_step="Specify only one of the two options.",
+        )

@@ -1,0 +1,150 @@
+"""Opens etcd databases for reading: local files, stored snapshots and temporary snapshots of a running cluster.
+
+Unencrypted databases are kept on this machine only while they are being read. The checksum and pages of a temporary
+snapshot are checked, but the snapshot is never uploaded to the store or recorded as verified.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Protocol
+
+from etcd_dr import boltdb
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import escape_unprintable, format_timestamp
+from etcd_dr.errors import EtcdError, NoUsableMember, SnapshotDamaged
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.etcd import DatabaseHistory, EtcdConnector
+from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies, unwrap_file
+from etcd_dr.workflows.transfer import read_plain, receive_stream
+
+
+class StoredSnapshotDependencies(Protocol):
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
+
+
+class LiveSnapshotDependencies(Protocol):
+    @property
+    def connector(self) -> EtcdConnector: ...
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def limits(self) -> SnapshotLimits: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
+
+
+@dataclass(frozen=True, slots=True)
+class OpenDatabase:
+    versions: DatabaseHistory
+    name: str
+    taken_at: datetime | None = None
+
+    @property
+    def headline(self) -> str:
+        taken = f", taken {format_timestamp(self.taken_at)}" if self.taken_at else ""
+        return escape_unprintable(f"{self.name}{taken}, revision {self.versions.revision}")
+
+
+@contextmanager
+def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: Context) -> Iterator[OpenDatabase]:
+    """Check a database file for damage, and then open it. Raises SnapshotDamaged if the file is damaged.
+
+    The check comes first, because the pages of a damaged file can reference each other in a cycle.
+    """
+    examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
+    if not examination.is_intact:
+        first = next(iter(examination.errors), None)
+        raise SnapshotDamaged(
+            f"the database is damaged: {first.code} at {first.location}"
+            if first
+            else "cannot read the complete database",
+            subject=name,
+            next_step=hint(
+                "List all problems in the file:",
+                ShellCommand(f"etcd-dr snapshot status {name}"),
+                "Or choose another snapshot:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
+        )
+    with boltdb.open_versions(path) as versions:
+        yield OpenDatabase(versions, name, taken_at)
+
+
+@contextmanager
+def open_file(path: Path, *, dependencies: UnwrapDependencies) -> Iterator[OpenDatabase]:
+    with unwrap_file(path, name=str(path), dependencies=dependencies) as plain:
+        taken_at = plain.name.taken_at or plain.changed_at
+        with open_examined(plain.path, name=str(path), taken_at=taken_at, context=dependencies.context) as database:
+            yield database
+
+
+@contextmanager
+def open_stored(snapshot: Snapshot, *, dependencies: StoredSnapshotDependencies) -> Iterator[OpenDatabase]:
+    manifest = snapshot.manifest
+    with dependencies.scratch.create(expected_bytes=manifest.database.size_bytes) as plain:
+        read_plain(
+            dependencies.archive,
+            manifest,
+            plain.append,
+            decoder=dependencies.decoder,
+            phase_name=f"reading {snapshot.id}",
+            restart=plain.clear,
+        )
+        with boltdb.open_versions(plain.path) as versions:
+            yield OpenDatabase(versions, str(snapshot.id), snapshot.taken_at)
+
+
+@contextmanager
+def open_live_snapshot(dependencies: LiveSnapshotDependencies) -> Iterator[OpenDatabase]:
+    context = dependencies.context
+    connector = dependencies.connector
+    limits = dependencies.limits
+    problems: list[str] = []
+    for endpoint in connector.endpoints:
+        with dependencies.scratch.create(expected_bytes=0) as plain:
+            try:
+                with (
+                    context.phase(f"reading from {endpoint}"),
+                    closing(connector.connect(endpoint)) as member,
+                    member.snapshot(
+                        stall_deadline=limits.stall_deadline, total_deadline=limits.stream_deadline(8 << 30)
+                    ) as stream,
+                ):
+                    receive_stream(stream, plain.append, subject=endpoint, context=context)
+            except EtcdError as error:
+                problems.append(f"{endpoint}: {error.message}")
+                continue
+            name = f"live etcd at {endpoint}"
+            taken_at = context.clock.now()
+            with open_examined(plain.path, name=name, taken_at=taken_at, context=context) as database:
+                yield database
+                return
+    raise NoUsableMember(
+        f"cannot get a snapshot from any member ({'; '.join(problems)})",
+        next_step=hint(
+            "Check the members:",
+            ShellCommand("etcd-dr health"),
+            "Or choose a stored snapshot:",
+            ShellCommand("etcd-dr snapshot list"),
+        ),
+    )
