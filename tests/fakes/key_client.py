@@ -76,6 +76,7 @@ class FakeKeyClient:
             self._raise_if_unavailable(until)
             changes = [change for change in self._changes if after < change.revision <= until]
         yield from (change for change in changes if change.key in key_range)
+        self._raise_if_unavailable(after)
 
     def commit(self, writes: Sequence[ConditionalWrite]) -> int | None:
         self.before_commit(writes)

@@ -41,18 +41,20 @@ class KeyClient(Protocol):
 
         If `revision` is 0, each page is read at the current revision, so a compaction cannot interrupt the read.
         Otherwise, raises RevisionUnavailable if the revision is compacted or in the future. If `keys_only` is set, the
-        values are empty.
+        values are empty, and all other fields are set.
         """
 
     def read_changes(self, key_range: KeyRange, *, after: int, until: int) -> Iterator[KeyVersion]:
         """Yield every write and deletion with `after < revision <= until`, oldest first.
 
-        Raises RevisionUnavailable if `after` is older than the last compaction.
+        The order within a revision is unspecified. Raises RevisionUnavailable if `until` is in the future, or if
+        `after` is older than the last compaction, including a compaction during the read.
         """
 
     def commit(self, writes: Sequence[ConditionalWrite]) -> int | None:
-        """Apply all writes in one transaction and return its revision. If any condition fails, return None.
+        """Apply one or more writes in one transaction and return its revision. If any condition fails, return None.
 
         Raises TransactionTooLarge if the transaction exceeds a server limit. The transaction is sent again if its
-        response is lost, so None can also mean that the first attempt was applied.
+        response is lost, so None can also mean that the first attempt was applied. After a connection failure, a
+        timeout or a NOSPACE error, the transaction may also have been applied.
         """

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Mapping
+from contextlib import AbstractContextManager
 from copy import copy
 from functools import cached_property, partial
 from pathlib import Path
@@ -41,6 +42,7 @@ from etcd_dr.workflows.archive import Archive
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.ports.control_plane import TalosFleet
+    from etcd_dr.ports.keys import KeyClient
     from etcd_dr.workflows.companions import CompanionRequest
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
     from etcd_dr.workflows.snapshots.attempt import MemberGuard
@@ -121,6 +123,19 @@ class ConfiguredToolset:
         Unlike the Talos connector, it can request a member's database hash at any revision.
         """
         return connect_etcd(self._target.etcd, self.context) if self._target.etcd is not None else None
+
+    def open_key_client(self) -> AbstractContextManager[KeyClient]:
+        """Return a client that connects on first use. Raises ConfigError if the etcd API is not configured."""
+        target = self._target
+        if target.etcd is None and target.talos is not None:
+            raise ConfigError(
+                "the Talos API cannot read or write etcd keys, and no etcd endpoints are configured",
+                next_step="Specify etcd's client port and a client certificate signed by the etcd CA with --endpoints "
+                "https://NODE:2379 --cacert FILE --cert FILE --key FILE, or add an etcd section to the configuration.",
+            )
+        section = target.require_etcd()
+        timeout_seconds = member_timeout_seconds(target, section, "request_timeout")
+        return connect_etcd(section, self.context).open_key_client(self.context, timeout_seconds=timeout_seconds)
 
     @cached_property
     def fleet(self) -> TalosFleet:

@@ -6,7 +6,7 @@ Requests that modify the cluster are in a separate class, so that read-only code
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import grpc
 
@@ -26,6 +26,9 @@ from etcd_dr.adapters.etcd.failures import (
     proxy_error,
 )
 from etcd_dr.adapters.etcd.history import MAX_HISTORY_BYTES, MemberHistory
+from etcd_dr.adapters.etcd.keys import GrpcKeyClient
+from etcd_dr.adapters.etcd.keys_connection import ClusterConnection
+from etcd_dr.adapters.etcd.keys_errors import MAX_KEY_RESPONSE_BYTES
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.snapshot_stream import GrpcSnapshotStream
 from etcd_dr.adapters.member_routing import statefulset_members
@@ -37,7 +40,7 @@ from etcd_dr.errors import (
     RevisionUnavailable,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.context import Clock
+from etcd_dr.ports.context import Clock, Context
 
 
 class _GrpcEtcdClient:
@@ -263,6 +266,17 @@ class GrpcEtcdConnector:
                 yield feed
             finally:
                 feed.cancel()
+
+    @contextmanager
+    def open_key_client(self, context: Context, *, timeout_seconds: float) -> Iterator[GrpcKeyClient]:
+        """Open a client that fails over between all endpoints. Cancellation interrupts its requests."""
+        with ExitStack() as stack:
+            members = []
+            for endpoint in self.endpoints:
+                member = stack.enter_context(closing(self._open(endpoint, max_message_bytes=MAX_KEY_RESPONSE_BYTES)))
+                stack.enter_context(context.cancellation.on_cancel(member.close))
+                members.append(member)
+            yield GrpcKeyClient(ClusterConnection(members, context, timeout_seconds=timeout_seconds))
 
     def _open(self, endpoint: str, *, max_message_bytes: int = MAX_MESSAGE_BYTES) -> MemberConnection:
         return MemberConnection(

@@ -80,7 +80,7 @@ class MemberHistory:
                 "Range", rpc_pb2.RangeRequest(key=key, revision=revision), self._deadline
             )
             if response.kvs:
-                versions[key] = _to_key_version(response.kvs[0])
+                versions[key] = to_key_version(response.kvs[0])
         return versions
 
     @cached_property
@@ -135,7 +135,7 @@ class MemberHistory:
 
 def _read_history(responses: Iterator[rpc_pb2.WatchResponse], since: int, *, endpoint: str) -> _WatchHistory:
     current = 0
-    changes = []
+    changes: list[KeyVersion] = []
     reason = ""
     for response in responses:
         if response.canceled:
@@ -147,12 +147,7 @@ def _read_history(responses: Iterator[rpc_pb2.WatchResponse], since: int, *, end
             current = response.header.revision
             if max(since, _FIRST_WRITE_REVISION) > current:
                 return _WatchHistory(0, current, [])
-        for event in response.events:
-            if not _is_kubernetes_event(event.kv.key):
-                is_deletion = event.type == kv_pb2.Event.DELETE
-                changes.append(
-                    KeyVersion(event.kv.key, event.kv.mod_revision, None) if is_deletion else _to_key_version(event.kv)
-                )
+        changes += [event_to_key_version(event) for event in response.events if not _is_kubernetes_event(event.kv.key)]
         if response.events and response.events[-1].kv.mod_revision >= current:
             return _WatchHistory(0, response.events[-1].kv.mod_revision, changes)
     raise EtcdError(
@@ -172,7 +167,14 @@ def _is_kubernetes_event(key: bytes) -> bool:
     return location is not None and (location.group, location.resource) == ("", "events")
 
 
-def _to_key_version(key_value: kv_pb2.KeyValue) -> KeyVersion:
+def event_to_key_version(event: kv_pb2.Event) -> KeyVersion:
+    key_value = event.kv
+    if event.type == kv_pb2.Event.DELETE:
+        return KeyVersion(key_value.key, key_value.mod_revision, None)
+    return to_key_version(key_value)
+
+
+def to_key_version(key_value: kv_pb2.KeyValue) -> KeyVersion:
     return KeyVersion(
         key_value.key,
         key_value.mod_revision,
