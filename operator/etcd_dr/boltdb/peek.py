@@ -37,6 +37,7 @@ from etcd_dr.boltdb.single_pages import (
 )
 from etcd_dr.boltdb.source import TRAILER_BYTES, TRAILER_MODULUS
 from etcd_dr.domain.database import DatabasePeek, KeyVersion, StoredVersions, parse_record_key
+from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 
@@ -314,6 +315,19 @@ class FileVersions:
 
     def keys(self) -> Iterator[bytes]:
         return (key for key, _ in self.live())
+
+    def range_at(self, key_range: KeyRange, revision: int) -> Iterator[KeyVersion]:
+        """Yield the keys in a range as of an uncompacted revision, newest first."""
+        visited: set[bytes] = set()
+        for revision_key, record in records_backwards(self._read_at):
+            key = parse_record_key(record)
+            if key and key in key_range and key not in visited and revision_of(revision_key) <= revision:
+                visited.add(key)
+                if len(revision_key) != _TOMBSTONE_BYTES:
+                    yield KeyVersion.parse(record)
+
+    def is_complete_at(self, revision: int) -> bool:
+        return revision >= self.compact_revision
 
     def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
         """Return each key's version as of the requested revision, omitting nonexistent keys.

@@ -19,6 +19,7 @@ from typing import NamedTuple, Protocol, Self
 
 from etcd_dr.domain.cluster import Alarm, KeyCount, Member, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv, KeyVersion
+from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, HttpProbe, ProbeResult
 from etcd_dr.domain.nodes.environment import LoginIdentity
 
@@ -320,6 +321,12 @@ class DatabaseHistory(KeyHistory, Protocol):
 
     def live(self) -> Iterator[tuple[bytes, memoryview]]:
         """Yield each live key with its raw record (see `KeyVersion.parse`), most recently modified first."""
+
+    def range_at(self, key_range: KeyRange, revision: int) -> Iterator[KeyVersion]:
+        """Yield the keys in a range as of an uncompacted revision, in any order."""
+
+    def is_complete_at(self, revision: int) -> bool:
+        """Return whether the state of every key at this revision is known."""
 
 
 class HistoryConnector(Protocol):

@@ -58,6 +58,8 @@ class OpenDatabase:
     versions: DatabaseHistory
     name: str
     taken_at: datetime | None = None
+    snapshot: Snapshot | None = None
+    """The stored snapshot that the database was read or built from."""
 
     @property
     def headline(self) -> str:
@@ -111,7 +113,7 @@ def open_stored(snapshot: Snapshot, *, dependencies: StoredSnapshotDependencies)
             restart=plain.clear,
         )
         with boltdb.open_versions(plain.path) as versions:
-            yield OpenDatabase(versions, str(snapshot.id), snapshot.taken_at)
+            yield OpenDatabase(versions, str(snapshot.id), snapshot.taken_at, snapshot)
 
 
 @contextmanager

@@ -327,7 +327,7 @@ def open_logged(
         boltdb.open_versions(built.path) as versions,
     ):
         name = f"{restore_point.snapshot.id} plus {format_count(built.changes, 'change')}"
-        yield LoggedDatabase(versions, name, built.at)
+        yield LoggedDatabase(versions, name, built.at, restore_point.snapshot)
 
 
 def parse_change(change: ChangeEvent) -> KeyVersion:

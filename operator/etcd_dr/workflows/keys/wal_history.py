@@ -16,6 +16,7 @@ from pathlib import Path
 
 from etcd_dr.boltdb.peek import FileVersions
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.wal_replay import (
     UNKNOWN,
     KeyChange,
@@ -283,6 +284,35 @@ class WalHistory:
 
     def keys(self) -> Iterator[bytes]:
         return (key for key, _ in self.live())
+
+    def range_at(self, key_range: KeyRange, revision: int) -> Iterator[KeyVersion]:
+        """Yield the keys in a range whose state at `revision` is known."""
+        visited: set[bytes] = set()
+
+        def last_writes(replay: WalReplayResult) -> Iterator[KeyVersion]:
+            for change in reversed(replay.changes):
+                if change.revision <= revision and change.key in key_range and change.key not in visited:
+                    visited.add(change.key)
+                    if change.state is not None:
+                        yield self._version(change)
+
+        yield from last_writes(self._newer)
+        if self._database is None:
+            return
+        for version in self._database.range_at(key_range, max(revision, self._database.compact_revision)):
+            if version.revision <= revision and version.key not in visited:
+                visited.add(version.key)
+                yield version
+        if revision < self._database.compact_revision:
+            yield from last_writes(self._older)
+
+    def is_complete_at(self, revision: int) -> bool:
+        """Return whether the state of every key at `revision` is known."""
+        has_base = self._database is not None and revision >= self._database.compact_revision
+        if not has_base and not self._log.is_complete:
+            return False
+        replay = self._newer if has_base or self._database is None else self._older
+        return replay.is_exact and all(change.is_certain for change in replay.changes if change.revision <= revision)
 
     def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
         """Look up each key at its requested revision, omitting keys that are not found.
