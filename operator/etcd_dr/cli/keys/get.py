@@ -1,0 +1,71 @@
+"""The `etcd-dr keys get` command."""
+
+from __future__ import annotations
+
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.keys.formatting import describe_version, keys_command, source_document, with_query
+from etcd_dr.cli.keys.options import parse_key
+from etcd_dr.cli.keys.reading import no_keys_hint, read_past
+from etcd_dr.cli.output import OutputFormat, draw
+from etcd_dr.commands import KeysGetCommand, KeySourceOptions
+from etcd_dr.documents.key_inspection import KeyListDocument
+from etcd_dr.documents.key_values import KeyRangeDocument, KeyValueDocument
+from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.value_text import format_line, format_value, is_plain_text
+from etcd_dr.errors import KeyNotFound, UsageError
+from etcd_dr.hints import hint
+from etcd_dr.workflows.keys.past import PastRange
+
+
+def get_key(invocation: Invocation, options: KeysGetCommand) -> None:
+    key = parse_key(options.key, escaped=options.escaped)
+    if options.print_value_only and invocation.output is not OutputFormat.TABLE:
+        raise UsageError(
+            "these options cannot be used together",
+            subject=f"--print-value-only and -o {invocation.output}",
+            next_step="Specify only one of the two options.",
+        )
+    past = read_past(invocation, KeyRange(key, is_single_key=True), options.source)
+    version = past.keys.get(key)
+    if version is None:
+        raise KeyNotFound(
+            f"key not found in {past.headline}",
+            subject=format_line(key),
+            next_step=no_keys_hint(invocation, past, options.source),
+        )
+    if options.print_value_only:
+        _write_exact_value(invocation, past, version, options.source)
+        return
+    document = KeyListDocument(
+        range=KeyRangeDocument.of(past.key_range),
+        source=source_document(past),
+        count=1,
+        kvs=[KeyValueDocument.of(version, show_value=True)],
+    )
+    invocation.print_result(document, lambda: _print_key_and_value(invocation, past, version))
+
+
+def _print_key_and_value(invocation: Invocation, past: PastRange, version: KeyVersion) -> None:
+    """Print the key and its value as `etcdctl get` does. Everything else goes to standard error."""
+    value = version.value or b""
+    lines = format_value(value)
+    invocation.note(f"Read from {past.headline}. Last written at {describe_version(version)}.")
+    draw(invocation.screen, [(line, "whole") for line in (format_line(version.key), *lines)])
+    if "\n".join(lines).encode() != value:
+        invocation.note(r"The value is escaped with \xNN and \\. For the exact bytes, use --print-value-only.")
+
+
+def _write_exact_value(invocation: Invocation, past: PastRange, version: KeyVersion, source: KeySourceOptions) -> None:
+    value = version.value or b""
+    if invocation.screen.is_terminal and not is_plain_text(value):
+        raise UsageError(
+            "the value contains binary data or control characters, which are unsafe to write to a terminal",
+            subject=format_line(version.key),
+            next_step=hint(
+                "To see the escaped value, omit --print-value-only. To save the exact bytes, redirect the output:",
+                keys_command("get", past.key_range, with_query(source, past.pinned), "--print-value-only > value.bin"),
+            ),
+        )
+    invocation.note(f"Read from {past.headline}.")
+    invocation.screen.write_bytes(value)

@@ -1,0 +1,48 @@
+"""The read-only `keys` commands and their suggested commands, against a real etcd."""
+
+from __future__ import annotations
+
+import shlex
+
+from real.etcd_command_line import command_line, etcdctl_environment
+from real.peers.local_cluster import encoded
+from scenarios.command_line import CommandLine
+from scenarios.documented_json import differences, examples
+
+MEMBERS = 1
+
+
+def test_get_returns_the_same_fields_as_etcd(shared_cluster, tmp_path):
+    cli = CommandLine(tmp_path, etcdctl_environment(shared_cluster))
+    with shared_cluster.gateway() as etcd:
+        revision = etcd.put_through(b"/get/\xff", bytes(range(256)))
+        etcd.put_through(b"/get/\xff", b"newer")
+        [expected] = etcd.call_through("/v3/kv/range", {"key": encoded(b"/get/\xff"), "revision": revision})["kvs"]
+
+    [kv] = cli("keys", "get", r"/get/\xff", "--escaped", "--at-revision", revision, "-o", "json").document["kvs"]
+
+    assert {field: str(kv[field]) for field in expected} == expected
+
+
+def test_diff_does_not_compare_the_cluster_with_itself(shared_cluster, tmp_path):
+    result = CommandLine(tmp_path, etcdctl_environment(shared_cluster))("keys", "diff", "--all")
+
+    assert result.status == 64
+    assert "--at-revision" in result.err
+
+
+def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster, tmp_path):
+    cli = command_line(shared_cluster, tmp_path)
+    with shared_cluster.gateway() as etcd:
+        etcd.put_through(b"/app/it's \xff/1", b"one")
+        revision = etcd.put_through(b"/app/it's \xff/2", b"two")
+        etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/app/"), "range_end": encoded(b"/app0")})
+    diff = ["keys", "diff", "--prefix", "/app/", "--at-revision", revision, "-o", "json"]
+    assert cli(*diff).document["counts"]["deleted"] == 2
+
+    listing = cli("keys", "list", "--prefix", "/app/", "--deleted")
+    restore = cli(*shlex.split(listing.out.splitlines()[-1])[1:], "--yes")
+
+    assert restore.status == 0, restore.err
+    assert cli(*diff).document["counts"] == {"created": 0, "changed": 0, "deleted": 0, "unchanged": 2}
+    assert cli("keys", "list", "--prefix", "/app/", "--deleted", "-o", "json").document["deleted"] == []
