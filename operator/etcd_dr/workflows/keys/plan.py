@@ -129,7 +129,7 @@ def open_plan(
 
 
 @contextmanager
-def open_restore_plan(
+def open_restore_plan(  # noqa: PLR0917 - every argument has a different type
     past: KeyRestoreSource,
     client: KeyClient,
     mode: RestoreMode,
