@@ -67,6 +67,10 @@ PROMISED = {
         | etcd …, mTLS, with peer ports | # | # | # |
         | etcd …, mTLS, one stands still | # | # | # |
         """,
+    "bench_keys": """
+        | history | # | # | # | # | # | # | # |
+        | snapshot | # | # | # | # | # | # | # |
+        """,
     "bench_kubeadm": """
         | # | etcd was verified |
         | # | a new pod ran |
