@@ -996,7 +996,9 @@ spec:
           annotations:
             description: A large share of the keys in cluster {{ $labels.cluster }} has been
               deleted. The last good snapshot is pinned, and a new snapshot of the remaining
-              data was taken. Do not restore until you have read the runbook.
+              data was taken. To see what was deleted and the command that restores it, open
+              the status page or run `etcd-dr health --cluster {{ $labels.cluster }}`. Do not
+              roll back the cluster until you have read the runbook.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/mass-deletion.md
             summary: Mass deletion of keys detected in etcd cluster {{ $labels.cluster }}.
           expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1

@@ -108,9 +108,10 @@ def test_last_good_snapshot_is_pinned_and_another_one_is_taken(world: TrippingWo
 
 
 def test_retention_keeps_what_the_tripwire_pinned(world: TrippingWorld) -> None:
-    [kept, _] = bend(world, f"{TRIPPED}; next_slot; next_slot; next_slot").catalog.snapshots
+    [kept, history, _] = bend(world, f"{TRIPPED}; next_slot; next_slot; next_slot").catalog.snapshots
 
     assert kept.id == world.good.id
+    assert history.manifest.reason == "mass-deletion"
 
 
 def test_snapshot_on_schedule_does_not_cost_the_last_good_one(world: TrippingWorld) -> None:

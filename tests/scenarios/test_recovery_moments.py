@@ -46,8 +46,11 @@ SETTINGS = b"/registry/configmaps/shop/settings"
 class RecordedDisaster(RecoveryWorld):
     """All data is gone, 48 s after the last snapshot. The log ends 8 s before that, with keys of its own."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, is_kubernetes: bool = False) -> None:
         super().__init__(directory)
+        if is_kubernetes:
+            self.database.put(b"/registry/namespaces/kube-system", b"k8s:enc:aescbc:v1:key1:")
+            self.save(self.database)
         self.began = self.snapshot.taken_at
         self.log = RecordedLog(self.archive, self.snapshot, self.database, encoder=self.encoder)
         self.written = self.write(SETTINGS, at=15)
@@ -256,8 +259,14 @@ def test_moment_behind_the_log_takes_the_last_one_before_it_and_a_time_to_come_i
         world.restore(world.back_to(3600))
 
 
-def test_what_members_wrote_after_the_end_of_the_log_is_in_the_list(world: RecordedDisaster) -> None:
+@pytest.mark.parametrize(
+    ("is_kubernetes", "command"), [(True, "objects restore -n shop"), (False, "keys restore --prefix PREFIX")]
+)
+def test_what_members_wrote_after_the_end_of_the_log_is_in_the_list(
+    tmp_path: Path, is_kubernetes: bool, command: str
+) -> None:
     """Of what they have compacted nothing is known. For a deletion in one namespace a smaller way is offered."""
+    world = RecordedDisaster(tmp_path, is_kubernetes=is_kubernetes)
     world.quorum = QuorumStatus.HELD
     for member in world.cluster.members:
         member.start()
@@ -274,7 +283,7 @@ def test_what_members_wrote_after_the_end_of_the_log_is_in_the_list(world: Recor
     assert [row.comes_back_names for row in listed.kinds if row.comes_back] == [("settings",)]
     assert cut_short is not None
     assert "already compacted" in cut_short.notes[0]
-    assert any("etcd-dr objects restore -n shop --before-deletion" in reason for reason in offered)
+    assert any(f"etcd-dr {command} --before-deletion" in reason for reason in offered)
 
 
 def test_history_that_was_restored_by_hand_since_is_named_beside_the_list(world: RecordedDisaster) -> None:

@@ -157,7 +157,9 @@ groups:
           summary: Mass deletion of keys detected in etcd cluster {{ $cluster }}.
           description: >-
             A large share of the keys in cluster {{ $cluster }} has been deleted. The last good snapshot is pinned, and
-            a new snapshot of the remaining data was taken. Do not restore until you have read the runbook.
+            a new snapshot of the remaining data was taken. To see what was deleted and the command that restores it,
+            open the status page or run `etcd-dr health --cluster {{ $cluster }}`. Do not roll back the cluster until
+            you have read the runbook.
           runbook_url: {{ $runbooks }}/mass-deletion.md
       # When configured companion files are missing from the newest snapshot
       - alert: EtcdDRCompanionsMissing

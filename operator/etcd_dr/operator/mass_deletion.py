@@ -1,8 +1,9 @@
 """The job that detects mass deletions in one cluster (see domain/snapshots/mass_deletion.py).
 
 - When the key count drops, the job pins the last good snapshot and takes a snapshot of the remaining data. It uses the
-  new snapshot to find the most affected namespaces, and records them in the pin. Health checks in every process report
-  the deletion based on that pin.
+  new snapshot to find the most affected namespaces and key prefixes, and records them in the pin. Health checks in
+  every process report the deletion based on that pin.
+- Pins are not encrypted. If the manifest omits key names, so does the pin, and only this process reports the prefixes.
 - The job also runs before retention, so that retention does not delete the last good snapshot.
 - Each deletion is logged once. If pinning or taking the snapshot fails, that step is retried on every check until it
   succeeds.
@@ -25,6 +26,7 @@ from etcd_dr.domain.snapshots.mass_deletion import (
     drop_between_readings,
     drop_between_snapshots,
     drop_since_snapshot,
+    has_only_plain_keys,
     is_after_drop,
     is_drop_recorded,
     last_snapshot_before_drop,
@@ -32,7 +34,16 @@ from etcd_dr.domain.snapshots.mass_deletion import (
 )
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin, sanitize_namespaces
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import AccessDenied, EtcdError, Failure, MemberUnreachable, SnapshotNotFound, StoreError
+from etcd_dr.errors import (
+    AccessDenied,
+    EtcdError,
+    Failure,
+    MemberUnreachable,
+    ObjectLocked,
+    SnapshotNotFound,
+    StoreError,
+)
+from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
 from etcd_dr.ports.operator import Term
@@ -69,6 +80,7 @@ class MassDeletionDetector:
         with self._scope.term(is_urgent=True) as term:
             if term is None:
                 self._reset()
+                self._publish_peak(None)
                 return
             self._check(self._settings, term)
 
@@ -89,10 +101,21 @@ class MassDeletionDetector:
             self._is_checking = True
             try:
                 drop = self._detect_drop(settings)
+                if self._pending_drop is None:
+                    self._publish_peak(drop)
                 if drop is not None:
                     self._handle_drop(drop, settings, term)
             finally:
                 self._is_checking = False
+
+    def _publish_peak(self, drop: KeyCountDrop | None) -> None:
+        """Set the count from which the next snapshot is searched for deleted keys."""
+        state = self._scope.state
+        peak = self._readings[0] if self._readings and state.keys_failure is None else None
+        if peak is not None and drop is not None and drop.before_at != peak.at:
+            peak = None
+        if peak != state.peak_keys:
+            self._scope.update(peak_keys=peak)
 
     def _reset(self) -> None:
         self._readings: tuple[KeyReading, ...] = ()
@@ -156,27 +179,43 @@ class MassDeletionDetector:
             if not has_later_snapshot and not self._runs.take_now(term, _SNAPSHOT_ORIGIN):
                 self._scope.read_combined_catalog()
                 return  # the running snapshot may predate the deletion, so retry on the next check
-            self._add_namespaces_to_pin(drop, term)
+            try:
+                self._add_details_to_pin(drop, term)
+            except ObjectLocked as error:  # retrying cannot succeed, and the pin already protects the snapshot
+                log_failure(
+                    self._scope.context.events, "tripwire.pin_not_updated", error, level="warning", **self._scope.labels
+                )
             self._pending_drop = None
         self._reported = drop
         self._cooldown_until = self._clock.now() + _COOLDOWN
         self._readings = self._readings[-1:]
         self._needs_baseline = False
 
-    def _add_namespaces_to_pin(self, drop: KeyCountDrop, term: Term) -> None:
+    def _add_details_to_pin(self, drop: KeyCountDrop, term: Term) -> None:
         scope = self._scope
         catalog = scope.read_combined_catalog()
-        objects = scope.state.objects
-        if objects is None or catalog.newest is None:
+        state = scope.state
+        objects = state.objects
+        newest = catalog.newest
+        if objects is None or newest is None or objects.snapshot_id != str(newest.id):
             return
-        if objects.snapshot_id != str(catalog.newest.id) or not objects.most_affected_namespaces:
+        loss = state.key_evidence.explain(drop.lost) if state.key_evidence is not None else None
+        scope.update(named_loss=loss)
+        if loss is not None and newest.summary.is_encrypted and not scope.target.snapshot.names_in_clear:
+            loss = loss.without_names()
+        # Plain keys such as /service/db/members/a resemble the keys of namespaced objects.
+        has_lost_objects = loss is None or loss.object_keys > 0
+        namespaces = sanitize_namespaces(objects.most_affected_namespaces) if has_lost_objects else ()
+        if loss is None and not namespaces:
             return
         for snapshot in catalog.snapshots:
             pin = snapshot.pin
             if pin is not None and pin.fall is not None and pin.fall.at == drop.at:
-                updated_drop = drop.replace(namespaces=sanitize_namespaces(objects.most_affected_namespaces))
-                updated_pin = pin.replace(fall=updated_drop)
-                self._write_pin(snapshot, updated_pin, term)
+                if loss is None and not objects.is_kubernetes and has_only_plain_keys(snapshot):
+                    continue
+                updated_drop = drop.replace(namespaces=namespaces, key_loss=loss)
+                # A pin replaces the pins in the other stores only if it is newer.
+                self._write_pin(snapshot, pin.replace(at=self._clock.now(), fall=updated_drop), term)
                 scope.read_combined_catalog()
 
     def _report(self, drop: KeyCountDrop, good_snapshot: Snapshot | None) -> None:

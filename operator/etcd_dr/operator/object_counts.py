@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
@@ -18,6 +19,7 @@ from etcd_dr.domain.objects.inventory import (
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.usage import UsageTable
 from etcd_dr.errors import Cancelled
+from etcd_dr.operator.key_loss import KeyLossFinder
 from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.ports.context import Context
@@ -42,6 +44,7 @@ class SnapshotObjectCounter:
         self._context = context
         self._counts: ObjectCounts | None = None
         self._most_affected: tuple[str, ...] = ()
+        self._keys = KeyLossFinder(scope, context)
 
     def count(self, path: Path) -> None:
         """Count the objects in the snapshot file, replacing the counts of any earlier attempt.
@@ -50,16 +53,20 @@ class SnapshotObjectCounter:
         """
         self._counts = None
         self._most_affected = ()
+        self._keys = KeyLossFinder(self._scope, self._context)
         earlier = self._scope.state.objects
         try:
             with open_versions(path) as versions:
-                counts = count_objects(self._until_cancelled(versions.live()))
+                live = self._keys.count_keys(self._until_cancelled(versions.live()))
+                counts = count_objects(live)
+                deque(live, maxlen=0)  # count_objects stops early if there is no Kubernetes data
                 if earlier is None or earlier.counts is None:
                     changes = islice(self._until_cancelled(versions.changes()), _MAX_CHANGES)
                     self._most_affected = rank_affected_namespaces(
                         count_deletions_by_namespace(changes, prefixes={group.prefix for group in counts})
                     )
             self._counts = counts
+            self._keys.find_losses(path, counts, compact_revision=versions.compact_revision)
         except Cancelled:
             raise
         except Exception as error:  # noqa: BLE001 - counting must not fail the snapshot
@@ -69,7 +76,9 @@ class SnapshotObjectCounter:
         counted = SnapshotObjects(
             str(snapshot.id), snapshot.taken_at, self._counts, most_affected_namespaces=self._most_affected, usage=usage
         )
-        self._scope.update(objects=counted.compared_with(self._scope.state.objects))
+        self._scope.update(
+            objects=counted.compared_with(self._scope.state.objects), key_evidence=self._keys.evidence(str(snapshot.id))
+        )
 
     def _until_cancelled(self, records: Iterator[_RecordT]) -> Iterator[_RecordT]:
         while batch := list(islice(records, _RECORDS_PER_BATCH)):

@@ -203,6 +203,8 @@ def _raise_if_restore_is_blocked(overview: RecoveryOverview, choice: RecoveryCho
             next_step=hint(
                 "To restore only a deleted namespace, run:",
                 ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
+                "To restore only deleted keys that do not belong to Kubernetes, run:",
+                ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion"),
                 "To roll back the entire cluster, run:",
                 ShellCommand(f"{command} --roll-back"),
             ),

@@ -36,6 +36,7 @@ from etcd_dr.domain.readiness.objectives import (
 from etcd_dr.domain.readiness.redundancy import Redundancy, SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.retention.policy import RetentionPolicy, forecast_retention
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.deletion_advice import restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
     BackupEvaluation,
     evaluate_age,
@@ -46,13 +47,14 @@ from etcd_dr.domain.snapshots.evaluation import (
 )
 from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
+from etcd_dr.domain.snapshots.key_loss import KeyLoss
 from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys, needed_keys, unavailable_next_recipients
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, recipients_of
 from etcd_dr.domain.snapshots.mass_deletion import (
     MassDeletionThresholds,
+    describe_deletion,
     drop_between_snapshots,
     find_unacknowledged_deletion,
-    undo_hint,
 )
 from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
@@ -100,6 +102,7 @@ class ReadinessFacts:
     - `differences` describes how the current nodes and credentials differ from those that the snapshot expects.
     - `quorum` is None if the members were not queried.
     - `mass_deletion` is None if mass-deletion detection is disabled.
+    - `named_loss` has the prefixes of the last mass deletion, if this process detected it.
     - `policy` is None if the retention forecast, which is slow, should be skipped.
     - `changes` is None if there is no change log.
     - `node_access` is empty if the nodes are unknown. It is None in the operator, which does not run restores.
@@ -122,6 +125,7 @@ class ReadinessFacts:
     external_backups: ExternalBackupLedger | None = None
     changes: ChangeLogStatus | None = None
     settings: ReadinessSettings = ReadinessSettings()
+    named_loss: KeyLoss | None = None
 
     @property
     def catalog_or_empty(self) -> Catalog:
@@ -324,14 +328,14 @@ def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     monitors the count and can distinguish a sudden deletion from a gradual decline, such as batch job cleanup.
     """
     deletion = find_unacknowledged_deletion(
-        facts.catalog_or_empty, hold=facts.settings.mass_deletion_hold, now=facts.now
+        facts.catalog_or_empty, hold=facts.settings.mass_deletion_hold, now=facts.now, named_loss=facts.named_loss
     )
     if deletion is not None:
         yield _warning(
             "data.mass_deletion",
             f"{deletion.drop.percent:.0f}% of all keys were deleted at {deletion.drop.at:%Y-%m-%d %H:%M} UTC and may "
             f"be missing from the newest snapshot; snapshot {deletion.snapshot_id} contains them",
-            hint("Review the deletion before you start a restore.", undo_hint(deletion.drop)),
+            hint("Review the deletion before you start a restore.", restore_hint(deletion)),
         )
         return
     drop = (
@@ -349,7 +353,7 @@ def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
             hint(
                 "If the deletion was unintentional, pin the previous snapshot:",
                 ShellCommand(f"etcd-dr snapshot pin {before.id}"),
-                undo_hint(drop),
+                restore_hint(describe_deletion(facts.catalog_or_empty, drop, before)),
             ),
         )
 

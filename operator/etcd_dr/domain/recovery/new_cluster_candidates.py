@@ -63,6 +63,7 @@ from etcd_dr.domain.recovery.source_choice import (
 )
 from etcd_dr.domain.recovery.versions import VersionCompatibility, check_restore_tools, check_version_compatibility
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
@@ -393,7 +394,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
             _compare_with_store(assessment, survivors.survivor, choice),
             unreadable_member_notes(survivors),
             _wrong_store_warnings(assessment),
-            (compatibility.note, describe_histories(assessment), _object_restore_hint(assessment, choice)),
+            (compatibility.note, describe_histories(assessment), _partial_restore_hint(assessment, choice, snapshot)),
             situation.new_membership.exclusion_notes,
         ),
         loss=with_diverged_data(_restore_loss(situation, choice, snapshot, later), assessment),
@@ -404,10 +405,15 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     )
 
 
-def _object_restore_hint(assessment: Assessment, choice: SnapshotChoice) -> str:
+def _partial_restore_hint(assessment: Assessment, choice: SnapshotChoice, snapshot: Snapshot) -> str:
     discarded = choice.log_result.discarded_writes if choice.log_result is not None else None
     if discarded is None or not assessment.has_quorum:
         return ""
+    if has_only_plain_keys(snapshot) and any(row.comes_back for row in discarded.kinds):
+        return hint(
+            "you can restore deleted keys without rolling back the rest of the cluster:",
+            ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion"),
+        )
     namespace = next((row.namespace for row in discarded.kinds if row.comes_back and row.namespace), None)
     if namespace is None:
         return ""

@@ -7,6 +7,7 @@ These snapshots are kept regardless of the policy:
 - The snapshots used by the last successful drill, the last complete drill and the last decryption. Their records are
   the only evidence that a recovery works.
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
+- The snapshot with the history of a mass deletion, while the pin of that deletion exists.
 - Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
 - Snapshots with an earlier timestamp but a higher revision than the latest verified snapshot of the same etcd cluster,
   which indicates a slow clock.
@@ -256,8 +257,12 @@ def _decide_group(
     reasons: dict[str, list[RetentionReason]] = {snapshot.summary.id: [] for snapshot in snapshots}
     eligible = []
     conflicts = find_misdated(snapshots)
+    pinned_by_history = {snapshot.pin.history_id: snapshot for snapshot in snapshots if snapshot.pin is not None}
     for snapshot in snapshots:
         exemptions = list(_exemptions(snapshot, cluster=cluster, now=now))
+        if pinned := pinned_by_history.get(snapshot.summary.id):
+            detail = f"contains the history of a mass deletion, kept until snapshot {pinned.id} is unpinned"
+            exemptions.append(RetentionReason(RetentionReasonCode.PINNED, detail))
         if other := conflicts.get(snapshot.summary.id):
             exemptions.append(
                 RetentionReason(

@@ -20,6 +20,7 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.key_loss import KeyLoss
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin, is_namespace
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, share_history
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -192,14 +193,29 @@ def pin_reason(drop: KeyCountDrop, *, earlier: Pin | None = None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class MassDeletion:
-    """An unacknowledged mass deletion."""
+    """An unacknowledged mass deletion.
+
+    `key_loss` is None if only Kubernetes objects are known to be affected. `history_id` is set only if the snapshot
+    with the deletion's history is still usable.
+    """
 
     drop: KeyCountDrop
     snapshot_id: str
     next_id: str | None = None
+    key_loss: KeyLoss | None = None
+    history_id: str | None = None
 
 
-def find_unacknowledged_deletion(catalog: Catalog, *, hold: timedelta, now: datetime) -> MassDeletion | None:
+def has_only_plain_keys(snapshot: Snapshot) -> bool:
+    """Return whether a snapshot is known to contain no Kubernetes cluster."""
+    expects = snapshot.manifest.expects
+    return expects is not None and expects.content is not None and not expects.content.namespaces
+
+
+def find_unacknowledged_deletion(
+    catalog: Catalog, *, hold: timedelta, now: datetime, named_loss: KeyLoss | None = None
+) -> MassDeletion | None:
+    """Return the latest mass deletion. `named_loss` provides the prefixes if its pin omits them."""
     pinned = [
         (snapshot.pin.fall, snapshot)
         for snapshot in catalog.snapshots
@@ -208,9 +224,22 @@ def find_unacknowledged_deletion(catalog: Catalog, *, hold: timedelta, now: date
     if not pinned:
         return None
     drop, snapshot = max(pinned, key=lambda entry: entry[0].at)
+    if named_loss is not None and named_loss.without_names() == drop.key_loss:
+        drop = drop.replace(key_loss=named_loss)
+    return describe_deletion(catalog, drop, snapshot)
+
+
+def describe_deletion(catalog: Catalog, drop: KeyCountDrop, snapshot: Snapshot) -> MassDeletion:
+    """Combine a drop with the snapshots that can undo it. `snapshot` is the last snapshot before the drop."""
     later = (other for other in catalog.snapshots if other.order > snapshot.order)
     after = next((other for other in later if is_after_drop(other, drop)), None)
-    return MassDeletion(drop, str(snapshot.id), str(after.id) if after is not None else None)
+    loss = drop.key_loss
+    if loss is None and not drop.namespaces and has_only_plain_keys(snapshot):
+        loss = KeyLoss()
+    history_id = loss.history_id if loss is not None else None
+    if not any(other.summary.id == history_id and not other.is_damaged for other in catalog.snapshots):
+        history_id = None
+    return MassDeletion(drop, str(snapshot.id), str(after.id) if after is not None else None, loss, history_id)
 
 
 def is_another_history(earlier: KeyReading, later: KeyReading) -> bool:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from typing import Annotated, Any, Literal
 
-from pydantic import AwareDatetime, BeforeValidator
+from pydantic import AwareDatetime, BeforeValidator, Field, ValidationError
 
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.snapshots.key_loss import KeyLoss
 
 _NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")  # An RFC 1123 label.
 _MAX_NAMESPACES = 3
@@ -27,6 +28,14 @@ def sanitize_namespaces(value: Any) -> tuple[str, ...]:
     return tuple(filter(is_namespace, value))[:_MAX_NAMESPACES] if isinstance(value, list | tuple) else ()
 
 
+def _parse_key_loss(value: Any) -> KeyLoss | None:
+    """Ignore invalid details, so that they cannot hide the mass deletion itself."""
+    try:
+        return KeyLoss.model_validate(value)
+    except ValidationError:
+        return None
+
+
 class KeyCountDrop(StoredRecord):
     """The number of keys before and after a mass deletion, with the time of each count. `namespaces` lists the
     namespaces that lost the most keys, starting with the largest loss. It is empty until a snapshot of the remaining
@@ -37,6 +46,10 @@ class KeyCountDrop(StoredRecord):
     keys_after: int
     at: AwareDatetime
     namespaces: Annotated[tuple[str, ...], BeforeValidator(sanitize_namespaces)] = ()
+    key_loss: Annotated[KeyLoss | None, BeforeValidator(_parse_key_loss)] = Field(
+        default=None, exclude_if=lambda value: value is None
+    )
+    """The deleted keys that are not Kubernetes objects, or None if no such keys are known."""
 
     @property
     def lost(self) -> int:
@@ -56,6 +69,11 @@ class Pin(StoredRecord):
     by: str
     reason: str = ""
     fall: KeyCountDrop | None = None
+
+    @property
+    def history_id(self) -> str | None:
+        """The ID of a later snapshot that this pin also protects."""
+        return self.fall.key_loss.history_id if self.fall is not None and self.fall.key_loss is not None else None
 
 
 class PinRelease(StoredRecord):

@@ -28,6 +28,7 @@ from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.readiness.objectives import RECORD_CHANGES, ObjectiveStatus
 from etcd_dr.domain.retention import lifecycle
 from etcd_dr.domain.snapshots.cluster_reset import is_from_reset_cluster
+from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
     BackupEvaluation,
     evaluate_age,
@@ -37,7 +38,6 @@ from etcd_dr.domain.snapshots.evaluation import (
 )
 from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
-from etcd_dr.domain.snapshots.mass_deletion import undo_hint
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
 from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
@@ -479,7 +479,7 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     if deletion is None:
         return
     drop = deletion.drop
-    location = f", mostly in {' and '.join(drop.namespaces)}" if drop.namespaces else ""
+    location = describe_location(deletion)
     yield RuleMatch(
         f"mass deletion: {drop.percent:.0f}% of all keys were deleted{location} (from {drop.keys_before} at "
         f"{drop.before_at:%H:%M} to {drop.keys_after} at {drop.at:%Y-%m-%d %H:%M} UTC)",
@@ -487,7 +487,7 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
             f"Snapshot {deletion.snapshot_id} contains the deleted keys and is pinned. If the deletion was "
             "unintentional, stop the client that is deleting keys. See `etcd-dr docs mass-deletion` for the full "
             "procedure.",
-            undo_hint(drop),
+            restore_hint(deletion),
             "If the deletion was intentional, acknowledge it by unpinning the snapshot:",
             ShellCommand(f"etcd-dr snapshot unpin {deletion.snapshot_id}"),
         ),
@@ -496,6 +496,7 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
             "keys_after": drop.keys_after,
             "lost_percent": round(drop.percent, 1),
             "namespaces": comma_separated(drop.namespaces) or None,
+            "prefixes": comma_separated(deletion.key_loss.names if deletion.key_loss else ()) or None,
             "pinned_id": deletion.snapshot_id,
             "next_id": deletion.next_id,
         },

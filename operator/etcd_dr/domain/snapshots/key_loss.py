@@ -1,0 +1,79 @@
+"""The part of a pin that describes which keys were deleted, for data that does not belong to Kubernetes."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Self
+
+from pydantic import AfterValidator, Field, NonNegativeInt, PositiveInt
+
+from etcd_dr.domain.keys.escaping import unescape_bytes
+from etcd_dr.domain.records import StoredRecord
+
+MAX_LOST_PREFIXES = 3
+_MAX_PREFIX_CHARACTERS = 120
+_SAFE_CHARACTER = re.compile(r"[\w/.:=+,-]")
+
+
+def format_alert_prefix(prefix: bytes) -> str:
+    """Return a prefix in the notation of `--escaped`, shortened if it is too long for a chat message.
+
+    Any etcd client can choose key names, and alerts are rendered as Markdown and pasted into shells. Spaces and most
+    punctuation are therefore escaped too.
+    """
+    text = ""
+    for character in prefix.decode(errors="surrogateescape"):
+        escaped = character
+        if not _SAFE_CHARACTER.match(character) or (character == "-" and not text):
+            escaped = "".join(f"\\x{byte:02x}" for byte in character.encode(errors="surrogateescape"))
+        if len(text) + len(escaped) > _MAX_PREFIX_CHARACTERS:
+            break
+        text += escaped
+    return text
+
+
+def _sanitize_prefix(text: str) -> str:
+    return format_alert_prefix(unescape_bytes(text))
+
+
+class LostPrefix(StoredRecord):
+    """A key prefix that lost many keys."""
+
+    prefix: Annotated[str, AfterValidator(_sanitize_prefix)] | None = None
+    """The prefix in the notation of `--escaped`. Empty if the keys have no common prefix, or None if the snapshot is
+    encrypted and `snapshot.names_in_clear` is not set."""
+    keys: NonNegativeInt
+    """The number of deleted keys."""
+    revision: PositiveInt | None = None
+    """The last revision before the deletion, or None if it is unknown."""
+
+
+class KeyLoss(StoredRecord):
+    """The deleted keys that are not Kubernetes objects."""
+
+    prefixes: tuple[LostPrefix, ...] = Field(default=(), max_length=MAX_LOST_PREFIXES)
+    """The prefixes that lost the most keys, starting with the largest loss."""
+    history_id: str | None = None
+    """The later snapshot whose history contains the revisions in `prefixes`. Retention keeps it while the pin
+    exists."""
+    leased_keys: NonNegativeInt = 0
+    """The number of deleted keys that are known to have had a lease."""
+    other_keys: NonNegativeInt = 0
+    """The number of deleted keys that are not counted in any other field."""
+    object_keys: NonNegativeInt = 0
+    """The number of Kubernetes keys that were deleted in the same period, or 0 if there were only a few."""
+    has_kubernetes: bool = False
+    """Whether a Kubernetes cluster uses the same etcd."""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(entry.prefix for entry in self.prefixes if entry.prefix)
+
+    @property
+    def has_hidden_names(self) -> bool:
+        return any(entry.prefix is None for entry in self.prefixes)
+
+    def without_names(self) -> Self:
+        return self.replace(
+            prefixes=tuple(entry.replace(prefix=None) if entry.prefix else entry for entry in self.prefixes)
+        )
