@@ -35,7 +35,9 @@ from etcd_dr.domain.recovery.regressions import (
     highest_recorded_revision,
 )
 from etcd_dr.domain.recovery.versions import most_common_version
+from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.hidden_findings import hidden_warnings
+from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds, find_unacknowledged_deletion
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, written_range, written_ranges
 from etcd_dr.domain.stored_membership import RoleEvidence
 from etcd_dr.domain.text import format_count
@@ -87,6 +89,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
         notes=(
             *_notes(inputs, table, members, id_mismatch),
             *_member_list_notes(view, table, members),
+            *(_deleted_keys_notes(inputs) if cluster.has_quorum else ()),
             *(
                 hint(
                     f"the data on {node} has a modification time in the future: "
@@ -423,6 +426,18 @@ def _member_list_notes(view: ClusterView, table: MemberTable, members: Sequence[
     for advice in membership_advice(table.removed, owner="a member", version=version):
         yield hint(
             advice.summary, "This assessment does not count these removed members toward quorum.", advice.next_step
+        )
+
+
+def _deleted_keys_notes(inputs: AssessmentInput) -> Iterator[str]:
+    if inputs.catalog.value is None:
+        return
+    deletion = find_unacknowledged_deletion(inputs.catalog.value, hold=MassDeletionThresholds().hold, now=inputs.at)
+    if deletion is not None and deletion.key_loss is not None:
+        yield hint(
+            f"{deletion.drop.percent:.0f}% of all keys were deleted at {deletion.drop.at:%Y-%m-%d %H:%M} UTC"
+            f"{describe_location(deletion)}. This does not require a rollback of the cluster.",
+            restore_hint(deletion),
         )
 
 

@@ -41,8 +41,7 @@ from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.deletion_advice import restore_hint
-from etcd_dr.domain.snapshots.mass_deletion import describe_deletion, is_after_drop
+from etcd_dr.domain.snapshots.mass_deletion import is_after_drop
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
@@ -379,26 +378,20 @@ def _rejection_reason(
 
 def _mass_deletion_notes(catalog: Catalog, chosen: Snapshot) -> tuple[str, ...]:
     deletions = [
-        (snapshot.pin.fall, snapshot)
+        (snapshot.pin.fall, snapshot.id)
         for snapshot in catalog.snapshots
         if snapshot.pin is not None and snapshot.pin.fall is not None and snapshot.order < chosen.order
     ]
     if not deletions:
         return ()
-    deletion, pinned = max(deletions, key=lambda entry: entry[0].at)
+    deletion, pinned_id = max(deletions, key=lambda entry: entry[0].at)
     if not is_after_drop(chosen, deletion):
         return ()
     lost = (
         f"{deletion.percent:.0f}% of all keys were deleted at {deletion.at:%Y-%m-%d %H:%M} UTC. "
         "This snapshot was taken later and does not contain them"
     )
-    details = describe_deletion(catalog, deletion, pinned)
-    if details.key_loss is None:
-        return (f"{lost}. To restore the deleted keys, specify --snapshot {pinned.id}",)
-    return (
-        f"{lost}. To roll back all keys to a time before the deletion, specify --snapshot {pinned.id}",
-        hint("while the cluster has quorum, you can handle the deletion without a rollback.", restore_hint(details)),
-    )
+    return (f"{lost}. To restore the deleted keys, specify --snapshot {pinned_id}",)
 
 
 def _truncate_skipped(skipped: list[str]) -> tuple[str, ...]:

@@ -43,11 +43,11 @@ def restore_hint(deletion: MassDeletion) -> str:
 
 def _key_advice(deletion: MassDeletion, loss: KeyLoss) -> Iterator[str | ShellCommand]:
     if loss.has_hidden_names:
-        yield "Key names are not stored unencrypted (snapshot.names_in_clear). List the missing keys:"
+        yield "The pin omits key names (see snapshot.names_in_clear). List the missing keys:"
         revision = min((entry.revision for entry in loss.prefixes if entry.revision), default=None)
         yield from _search_advice(_format_source(deletion, revision), loss)
     elif loss.prefixes:
-        yield "Restore the missing keys. You confirm a plan before anything is written:"
+        yield "Restore the missing keys (shows a plan and asks for confirmation):"
         for entry in loss.prefixes:
             source = _format_source(deletion, entry.revision)
             yield ShellCommand(f"etcd-dr keys restore {_format_selection(entry.prefix)} {source}")
