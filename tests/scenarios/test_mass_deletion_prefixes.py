@@ -267,7 +267,7 @@ def test_command_uses_the_pinned_snapshot_if_the_history_was_deleted(etcd: Monit
     assert restore_commands(etcd.alert()) == [f"etcd-dr keys restore --prefix /apisix/routes/ --from {pinned_id}"]
 
 
-@pytest.mark.parametrize(("prefix", "names"), [("a\n  b", (r"a\x0a\x20\x20b",)), ("\\q", None), (7, None)])
+@pytest.mark.parametrize(("prefix", "names"), [("a\n  b", None), (r"a\x0a", (r"a\x0a",)), ("\\q", None), (7, None)])
 def test_invalid_prefix_in_a_pin_does_not_hide_the_deletion(prefix: object, names: tuple[str, ...] | None) -> None:
     at = "2026-08-20T03:00:00Z"
     loss = {"prefixes": [{"prefix": prefix, "keys": 9}]}

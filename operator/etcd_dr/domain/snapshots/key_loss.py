@@ -7,12 +7,12 @@ from typing import Annotated, Self
 
 from pydantic import AfterValidator, Field, NonNegativeInt, PositiveInt
 
-from etcd_dr.domain.keys.escaping import unescape_bytes
 from etcd_dr.domain.records import StoredRecord
 
 MAX_LOST_PREFIXES = 3
 _MAX_PREFIX_CHARACTERS = 120
 _SAFE_CHARACTER = re.compile(r"[\w/.:=+,-]")
+_SAFE_PREFIX = re.compile(rf"(?!-)({_SAFE_CHARACTER.pattern}|\\x[0-9a-f]{{2}})*")
 
 
 def format_alert_prefix(prefix: bytes) -> str:
@@ -32,14 +32,16 @@ def format_alert_prefix(prefix: bytes) -> str:
     return text
 
 
-def _sanitize_prefix(text: str) -> str:
-    return format_alert_prefix(unescape_bytes(text))
+def _validate_prefix(text: str) -> str:
+    if len(text) > _MAX_PREFIX_CHARACTERS or not _SAFE_PREFIX.fullmatch(text):
+        raise ValueError("must be an escaped key prefix")
+    return text
 
 
 class LostPrefix(StoredRecord):
     """A key prefix that lost many keys."""
 
-    prefix: Annotated[str, AfterValidator(_sanitize_prefix)] | None = None
+    prefix: Annotated[str, AfterValidator(_validate_prefix)] | None = None
     """The prefix in the notation of `--escaped`. Empty if the keys have no common prefix, or None if the snapshot is
     encrypted and `snapshot.names_in_clear` is not set."""
     keys: NonNegativeInt
