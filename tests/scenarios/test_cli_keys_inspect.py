@@ -80,7 +80,9 @@ def test_long_listing_is_one_valid_json_document(cli):
 
 
 @pytest.mark.parametrize("output", ["table", "json", "yaml"])
-@pytest.mark.parametrize("command", ["list --all", "list --all --deleted", "history /app/config", "diff --all --at-revision 3"])
+@pytest.mark.parametrize(
+    "command", ["list --all", "list --all --deleted", "history /app/config", "diff --all --at-revision 3"]
+)
 def test_values_are_printed_only_on_request(cli, command, output):
     arguments = ["keys", *command.split(), "--from", "new.db", "-o", output]
     secret = (SECRET if output == "table" else b64encode(SECRET)).decode()
@@ -123,7 +125,11 @@ def test_get_encodes_the_key_and_value_in_base64(cli):
 
 
 @pytest.mark.usefixtures("cli")
-@pytest.mark.parametrize(("key", "stdout", "value"), [(ESCAPED_KEY, io.BytesIO, BINARY_VALUE), ("/app/config", Terminal, SECRET)], ids=["pipe", "terminal"])
+@pytest.mark.parametrize(
+    ("key", "stdout", "value"),
+    [(ESCAPED_KEY, io.BytesIO, BINARY_VALUE), ("/app/config", Terminal, SECRET)],
+    ids=["pipe", "terminal"],
+)
 def test_print_value_only_writes_the_exact_bytes(key, stdout, value):
     status, written, _ = print_value_only(key, stdout())
 
@@ -140,7 +146,12 @@ def test_print_value_only_does_not_send_control_sequences_to_a_terminal():
 
 @pytest.mark.parametrize(
     "command",
-    ["get --from old.db", "get --from new.db --before-deletion", "history --from old.db", "diff --from old.db --to new.db"],
+    [
+        "get --from old.db",
+        "get --from new.db --before-deletion",
+        "history --from old.db",
+        "diff --from old.db --to new.db",
+    ],
 )
 def test_prefix_given_as_a_key_gets_a_command_that_lists_the_prefix(cli, command):
     error = cli("keys", *command.split(), "/app/routes/", "-o", "json").error
@@ -162,8 +173,9 @@ def test_each_deletion_gets_a_restore_command_for_its_own_keys(cli):
     document = cli(*arguments, "-o", "json").document
 
     routes, binary = (deletion["restore_command"] for deletion in document["deletions"])
-    assert routes == "etcd-dr keys restore --prefix /app/routes/ --from new.db --at-revision 6"
-    assert binary == f"etcd-dr keys restore '{ESCAPED_KEY}' --escaped --from new.db --at-revision 3"
+    file = cli.directory / "new.db"
+    assert routes == f"etcd-dr keys restore --prefix /app/routes/ --from {file} --at-revision 6"
+    assert binary == f"etcd-dr keys restore '{ESCAPED_KEY}' --escaped --from {file} --at-revision 3"
     assert document["deleted"][0]["prev_kv"]["value_size_bytes"] == len(SECRET)
     assert routes in cli(*arguments).out
 

@@ -51,7 +51,7 @@ def show_history(invocation: Invocation, options: KeysHistoryCommand) -> None:
 def _not_found_error(invocation: Invocation, history: KeyHistoryResult, source: KeySourceOptions) -> KeyNotFound:
     advice = prefix_hint(invocation, KeyRange(history.key, is_single_key=True), source) or hint(
         "Check the spelling. If this is a prefix, search for deleted keys under it:",
-        keys_command("list", KeyRange(history.key), source, "--deleted"),
+        keys_command("list", KeyRange(history.key), source.replace(revision=None), "--deleted"),
     )
     return KeyNotFound(
         f"no versions of the key found in {' or '.join(history.searched)}",

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.resolver import DatabaseResolver
 from etcd_dr.cli.process import home_directory
+from etcd_dr.command_aliases import PLAIN_KEYS_HINT
 from etcd_dr.commands import (
     ApiCredentialOptions,
     KubernetesStorageOptions,
@@ -137,8 +138,11 @@ def parse_selection(options: ObjectSelectionOptions) -> ObjectSelector:
         raise UsageError(
             "invalid object name, expected KIND/NAME",
             subject=str(error),
-            next_step="Specify an object such as deployment/web. To select all objects of a kind, use --kind "
-            "deployments. To select all objects in a namespace, use -n NAMESPACE.",
+            next_step=hint(
+                "Specify an object such as deployment/web. To select all objects of a kind, use --kind "
+                "deployments. To select all objects in a namespace, use -n NAMESPACE.",
+                PLAIN_KEYS_HINT if str(error).startswith("/") else None,
+            ),
         ) from error
     labels = []
     for word in ",".join(options.selector).split(","):
@@ -217,6 +221,7 @@ def open_server(
             "Check whether kubectl can use the kubeconfig:",
             ShellCommand(f"kubectl --kubeconfig {shlex.quote(str(file))} config get-contexts"),
             "To use another file, specify --kubeconfig FILE (on kubeadm, /etc/kubernetes/admin.conf).",
+            PLAIN_KEYS_HINT,
         )
         raise
     try:
