@@ -22,7 +22,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -63,6 +63,8 @@ class Process:
     stderr: TextIO
     default_config_paths: tuple[Path, ...] = DEFAULT_CONFIG_PATHS
     detects_local_etcd: bool = False
+    error_hints: list[str] = field(default_factory=list)
+    """Hints that a running command adds to any error that ends it, including a forced exit after a signal."""
 
     @classmethod
     def current(cls) -> Process:

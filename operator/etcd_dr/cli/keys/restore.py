@@ -1,0 +1,163 @@
+"""The `etcd-dr keys restore` command, which finds a past state of a key range and plans its restore."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.keys.formatting import keys_command, with_query
+from etcd_dr.cli.keys.options import parse_key_range, parse_prefix
+from etcd_dr.cli.keys.reading import no_keys_hint, prefix_hint
+from etcd_dr.cli.keys.sources import KeySources
+from etcd_dr.cli.keys.writing import KeyWriter, open_key_writer
+from etcd_dr.commands import KeysRestoreCommand, KeyWriteOptions
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.keys.plan import RestoreMode, choose_destination
+from etcd_dr.domain.keys.query import PastQuery
+from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.undo import describe_request
+from etcd_dr.domain.keys.undo_jobs import UndoJob
+from etcd_dr.errors import Cancelled, EtcdDrError, KeyNotFound, SnapshotNotFound, UsageError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.keys.kubernetes_guard import check_kubernetes_range
+from etcd_dr.workflows.keys.past import PastRange
+from etcd_dr.workflows.keys.plan import open_restore_plan
+from etcd_dr.workflows.keys.restore import PlannedKeyRestore
+
+_MAX_OTHER_DELETIONS = 3
+
+
+def restore_keys(invocation: Invocation, options: KeysRestoreCommand) -> int:
+    key_range = parse_key_range(options.selection)
+    to_prefix = None
+    if options.to_prefix is not None:
+        to_prefix = parse_prefix(options.to_prefix, escaped=options.selection.escaped, flag="--to-prefix")
+    destination = choose_destination(key_range, to_prefix)
+    _require_past_source(invocation, options)
+    roll_back = options.write.roll_back_kubernetes
+    mode = RestoreMode(overwrite=options.overwrite or roll_back, prune=options.prune or roll_back)
+    query = _requested_query(options)
+    request = describe_request("restore", key_range, to_prefix, mode.overwrite, mode.prune, query.format_args())
+
+    with open_key_writer(invocation, options.write) as writer, ExitStack() as stack:
+        resumes = writer.undo_store.find_resumable(request, destination)
+        past = stack.enter_context(_open_source(writer, options, key_range, resumes))
+        if not past.keys:
+            raise KeyNotFound(
+                f"no matching keys in the source ({past.headline}), so nothing was changed",
+                subject=str(key_range),
+                next_step=no_keys_hint(invocation, past, options.source),
+            )
+        check_kubernetes_range(
+            writer.client,
+            destination,
+            past.keys,
+            roll_back=roll_back,
+            source_range=key_range,
+            is_source_complete=past.is_complete,
+        )
+        plan = stack.enter_context(
+            open_restore_plan(past, writer.client, mode, to_prefix, writer.toolset.scratch, writer.context)
+        )
+        restore = PlannedKeyRestore(plan, past, request, resumes)
+        writer.show_plan(restore)
+        _warn_about_source(invocation, options, restore)
+        return writer.run(restore, repeat_command=_restore_command(options, past.pinned))
+
+
+def _requested_query(options: KeysRestoreCommand) -> PastQuery:
+    source = options.source
+    return PastQuery(source.from_, source.at, source.revision, source.before_deletion)
+
+
+def _require_past_source(invocation: Invocation, options: KeysRestoreCommand) -> None:
+    """Reject a restore of the current state onto itself, which would report that no key is missing."""
+    query = _requested_query(options)
+    if query == PastQuery() and invocation.target().store is None:
+        reason = "no source is specified, and no store is configured"
+    elif query == PastQuery(from_="now") and options.to_prefix is None:
+        reason = "--from now selects the current keys"
+    else:
+        return
+    raise UsageError(
+        f"cannot determine which state to restore: {reason}",
+        next_step=hint(_before_deletion_hint(options), "For another state, specify --at-revision N or --from FILE."),
+    )
+
+
+@contextmanager
+def _open_source(
+    writer: KeyWriter, options: KeysRestoreCommand, key_range: KeyRange, resumes: UndoJob | None
+) -> Iterator[PastRange]:
+    source = with_query(options.source, resumes.pinned) if resumes else options.source
+    sources = KeySources(writer.invocation, writer.context, source)
+    ignored = writer.undo_store.ignored_revisions(key_range, from_=source.from_) if source.before_deletion else ()
+    with ExitStack() as stack:
+        try:
+            past = stack.enter_context(sources.open_past(key_range, ignored_revisions=ignored))
+        except Cancelled:
+            raise
+        except EtcdDrError as error:
+            if resumes is not None:
+                error.message = f"cannot read the source of the interrupted restore {resumes.id}: {error.message}"
+                error.next_step = hint(
+                    error.next_step,
+                    "To start a new restore, specify another source. To revert the interrupted restore, run:",
+                    ShellCommand(f"etcd-dr keys undo {resumes.id}"),
+                )
+            elif isinstance(error, KeyNotFound):
+                error.next_step = prefix_hint(writer.invocation, key_range, source) or error.next_step
+            elif isinstance(error, SnapshotNotFound) and _requested_query(options) == PastQuery():
+                error.next_step = hint(_before_deletion_hint(options), error.next_step)
+            raise
+        yield past
+
+
+def _warn_about_source(invocation: Invocation, options: KeysRestoreCommand, restore: PlannedKeyRestore) -> None:
+    past = restore.past
+    if past.cluster_id is not None and past.cluster_id != restore.plan.cluster_id:
+        invocation.warn(
+            f"the source is from etcd cluster {format_etcd_id(past.cluster_id)}, but the target is etcd cluster "
+            f"{format_etcd_id(restore.plan.cluster_id)}. Check that you selected the intended source and endpoints."
+        )
+    if _requested_query(options) == PastQuery():
+        note = "note: the default source is a snapshot, which does not contain any later changes."
+        invocation.note(invocation.hints.complete(hint(note, _before_deletion_hint(options))))
+
+    largest_first = sorted(past.other_deletions, key=lambda deletion: -deletion.missing_count)
+    create_only = options.replace(overwrite=False, prune=False)
+    for deletion in largest_first[:_MAX_OTHER_DELETIONS]:
+        advice = invocation.hints.complete(
+            hint(
+                f"{deletion}, {deletion.missing_count} still missing. To restore the missing keys, run:",
+                _restore_command(create_only, deletion.query),
+            )
+        )
+        if past.deletion is not None and deletion.missing_count > past.deletion.key_count:
+            invocation.warn(f"this plan does not cover a larger deletion: {advice}")
+        else:
+            invocation.note(f"note: this plan does not cover another deletion: {advice}")
+    if len(largest_first) > _MAX_OTHER_DELETIONS:
+        command = keys_command("list", past.key_range, options.source.replace(before_deletion=False), "--deleted")
+        invocation.note(invocation.hints.complete(hint("To list the remaining deletions, run:", command)))
+
+
+def _before_deletion_hint(options: KeysRestoreCommand) -> str:
+    return hint(
+        "To restore the keys as they were just before their most recent deletion, run:",
+        _restore_command(options, PastQuery(before_deletion=True)),
+    )
+
+
+def _restore_command(options: KeysRestoreCommand, query: PastQuery) -> ShellCommand:
+    """Return the user's command with another source. It omits --yes, because the plan may be different."""
+    key_range = parse_key_range(options.selection)
+    write = KeyWriteOptions(roll_back_kubernetes=options.write.roll_back_kubernetes, dry_run=options.write.dry_run)
+    source = with_query(options.source, query)
+    flags = KeysRestoreCommand(source=source, overwrite=options.overwrite, prune=options.prune, write=write)
+    selection = key_range.format_args()
+    if options.to_prefix is not None:
+        to_prefix = parse_prefix(options.to_prefix, escaped=options.selection.escaped, flag="--to-prefix")
+        selection += " --to-prefix" + KeyRange(to_prefix).format_args().removeprefix("--prefix")
+    return ShellCommand(f"etcd-dr keys restore {selection}{flags.format_args()}")

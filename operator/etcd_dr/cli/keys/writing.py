@@ -1,0 +1,166 @@
+"""Confirms and runs a plan for `keys restore` and `keys undo`, and determines the exit status."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+
+from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.keys.plan_output import describe_writes, plan_page
+from etcd_dr.cli.keys.restore_json import print_restore_document
+from etcd_dr.cli.keys.result_output import find_problems, result_page
+from etcd_dr.cli.keys.undo_store import UndoStore, open_undo_store
+from etcd_dr.cli.output import OutputFormat, Screen, draw, hint_block
+from etcd_dr.cli.process import cancel_on_signals
+from etcd_dr.commands import KeyWriteOptions
+from etcd_dr.config.durations import parse_duration
+from etcd_dr.documents.key_restore import SavedUndoDocument
+from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.keys import KeyClient
+from etcd_dr.wiring.toolset import ConfiguredToolset
+from etcd_dr.workflows.keys.apply import TransactionLimits
+from etcd_dr.workflows.keys.plan import KeyRestorePlan
+from etcd_dr.workflows.keys.restore import KeyRestorePorts, KeyRestoreReport, PlannedKeyRestore, run_key_restore
+from etcd_dr.workflows.keys.undo_save import SavedUndo
+
+_AFTER_KUBERNETES_ROLLBACK = "Start the API servers, then restart the controllers and kubelets to clear their caches."
+
+
+@contextmanager
+def open_key_writer(invocation: Invocation, options: KeyWriteOptions) -> Iterator[KeyWriter]:
+    try:
+        quiet_period = parse_duration(options.quiet_period)
+    except ValueError as error:
+        raise UsageError(str(error), subject="--quiet-period") from error
+    target = invocation.target()  # This can prompt for a password, which Ctrl-C must be able to interrupt.
+    with cancel_on_signals() as switch:
+        context = invocation.context(switch)
+        toolset = ConfiguredToolset(target, context)
+        with toolset.open_key_client() as client, open_undo_store(invocation, context, client) as undo_store:
+            yield KeyWriter(invocation, options, quiet_period, context, toolset, client, undo_store)
+
+
+@dataclass(frozen=True, slots=True)
+class KeyWriter:
+    """The connections and options of a command that writes keys."""
+
+    invocation: Invocation
+    options: KeyWriteOptions
+    quiet_period: timedelta
+    context: Context
+    toolset: ConfiguredToolset
+    client: KeyClient
+    undo_store: UndoStore
+
+    @property
+    def _cluster(self) -> str:
+        return self.invocation.target().effective_name
+
+    def show_plan(self, restore: PlannedKeyRestore) -> None:
+        """Print the plan. With JSON or YAML output, it is printed to standard error, and only if a prompt follows."""
+        page = plan_page(restore, self.options, cluster=self._cluster, endpoint=self.client.endpoint)
+        if self.invocation.output is OutputFormat.TABLE:
+            draw(self.invocation.screen, page)
+        elif self.invocation.stdin.isatty() and not (self.options.yes or self.options.dry_run):
+            draw(Screen(self.invocation.stderr), page)
+
+    def run(self, restore: PlannedKeyRestore, *, repeat_command: ShellCommand) -> int:
+        """Run the plan and return the exit status. `repeat_command` plans again from exactly the same source."""
+        if self.options.dry_run:
+            self._finish_dry_run(restore)
+            return 0
+
+        ports = KeyRestorePorts(
+            self.client,
+            self.undo_store,
+            self.toolset.pause,
+            self.context,
+            confirm=lambda: self._confirm(restore.plan),
+            announce_undo=self._announce_undo,
+            report_progress=self.invocation.note,
+        )
+        report = run_key_restore(
+            restore,
+            ports,
+            limits=TransactionLimits(self.options.max_txn_ops, self.options.max_request_bytes),
+            quiet_period=self.quiet_period if self.options.roll_back_kubernetes else None,
+        )
+        problems = find_problems(restore, report)
+        is_table = self.invocation.output is OutputFormat.TABLE
+        if is_table:
+            completed = ShellCommand(self.invocation.hints.complete_command(repeat_command.text))
+            draw(self.invocation.screen, result_page(restore, report, problems, repeat_command=completed))
+        if report.error is not None:
+            _add_progress_to_error(report.error, report, repeat_command)
+            raise report.error
+
+        if not is_table:
+            self._print_document(restore, report)
+        elif report.saved_undo is not None:
+            if self.options.roll_back_kubernetes and not problems:
+                draw(self.invocation.screen, _AFTER_KUBERNETES_ROLLBACK)
+            draw(self.invocation.screen, hint_block(self._undo_hint(report.saved_undo), label=""))
+        return 1 if problems else 0
+
+    def _finish_dry_run(self, restore: PlannedKeyRestore) -> None:
+        try:
+            self.undo_store.check(restore.plan)
+        except Cancelled:
+            raise
+        except EtcdDrError as error:
+            warning = hint(f"without --dry-run, this command would fail: {error}.", error.next_step)
+            self.invocation.warn(self.invocation.hints.complete(warning))
+        if self.invocation.output is OutputFormat.TABLE:
+            draw(self.invocation.screen, "Dry run: nothing was changed.")
+        else:
+            self._print_document(restore, None)
+
+    def _print_document(self, restore: PlannedKeyRestore, report: KeyRestoreReport | None) -> None:
+        saved = report.saved_undo if report else None
+        print_restore_document(
+            self.invocation,
+            restore,
+            report,
+            cluster=self._cluster,
+            undo=SavedUndoDocument(id=saved.id, url=saved.url, command=self._undo_command(saved)) if saved else None,
+            show_values=self.options.show_values,
+        )
+
+    def _confirm(self, plan: KeyRestorePlan) -> None:
+        description = f"This will {describe_writes(plan)} in cluster {self._cluster} ({self.client.endpoint})"
+        confirm(self.invocation, description, cluster=self._cluster, yes=self.options.yes)
+
+    def _announce_undo(self, saved: SavedUndo) -> None:
+        """Print the undo command, even with --quiet, because the process can be killed during the writes."""
+        advice = self._undo_hint(saved)
+        self.invocation.process.error_hints.append(advice)
+        draw(Screen(self.invocation.stderr), hint_block(f"Saved the undo record. {advice}", label=""))
+
+    def _undo_hint(self, saved: SavedUndo) -> str:
+        return hint("To revert the changes of this command, run:", ShellCommand(self._undo_command(saved)))
+
+    def _undo_command(self, saved: SavedUndo) -> str:
+        flag = " --roll-back-kubernetes" if self.options.roll_back_kubernetes else ""
+        return self.invocation.hints.complete_command(self.undo_store.command(saved).text + flag)
+
+
+def _add_progress_to_error(error: EtcdDrError, report: KeyRestoreReport, repeat_command: ShellCommand) -> None:
+    result = report.result
+    error.context = {
+        **error.context,
+        "written_keys": len(result.written),
+        "unconfirmed_keys": len(result.unconfirmed),
+        "remaining_keys": result.remaining_count,
+        "undo_id": report.saved_undo.id if report.saved_undo else None,
+    }
+    if result.error is None:
+        advice = hint("The writes finished, but were not verified. To compare the keys again, run:", repeat_command)
+    elif report.saved_undo is None:  # Without a record, the same command could select a different source.
+        advice = hint("To write the remaining keys, run:", repeat_command)
+    else:
+        advice = "To write the remaining keys, run the same command again."
+    error.next_step = hint(error.next_step, advice)
