@@ -19,6 +19,7 @@ from etcd_dr.domain.changes.change_log import SegmentRecord
 from etcd_dr.domain.defragmentation import MaintenanceRecord
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
+from etcd_dr.domain.keys.undo import UndoOutcome, UndoRecord
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.journal import JournalEntry, RecoveryLock
 from etcd_dr.domain.snapshots.catalog import (
@@ -56,6 +57,8 @@ RECORDS: Mapping[str, type[Model]] = {
     "watched.json": ExternalBackupLedger,
     "recoveries: journal": JournalEntry,
     "recoveries: lock.json": RecoveryLock,
+    "undo: record.json": UndoRecord,
+    "undo: finished.json": UndoOutcome,
     "claims: a claim": SlotClaim,
     "claims: decision.json": SlotDecision,
 }

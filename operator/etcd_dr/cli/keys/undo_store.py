@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 
-from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
@@ -21,7 +20,7 @@ from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo import describe_request
 from etcd_dr.domain.keys.undo_jobs import UndoJob, UndoJobStatus, find_unfinished_job
-from etcd_dr.domain.snapshots.keys import AvailableKeys
+from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import Cancelled, ConfigError, DecryptionFailed, EtcdDrError, SnapshotDamaged, UnsupportedFormat
@@ -201,15 +200,8 @@ class UndoStore:
         """Record the result, also after an interruption. A failure causes only a warning."""
         if saved is None:
             return
-        # The stores are opened again, because a canceled context can reject further requests.
-        context = replace(self._context, cancellation=CancellationSwitch())
         try:
-            with ExitStack() as stack:
-                access = self._access
-                if self._context.cancellation.is_cancelled:
-                    invocation = self._invocation.with_cluster(access.cluster)
-                    access = stack.enter_context(open_cluster(invocation, context, all_stores=True))
-                save_outcome(access.archive, saved, plan, result)
+            save_outcome(self._access.archive, saved, plan, result)
         except EtcdDrError as error:
             self._warn(
                 f"cannot add the result to undo record {saved.id}: {error.message}. The change can still be undone, "
@@ -275,7 +267,13 @@ class UndoStore:
 
     @cached_property
     def _toolset(self) -> ConfiguredToolset:
-        return self._access.toolset
+        target = self._access.target
+        encryption = target.encryption
+        if encryption.enabled and not (encryption.recipients or encryption.recipients_files):
+            # As in a recovery, a user who specifies only an identity encrypts to that identity.
+            recipients = derive_recipients(self._keys, None)
+            target = target.replace(encryption=encryption.model_copy(update={"recipients": recipients}))
+        return ConfiguredToolset(target, self._context)
 
     @cached_property
     def _keys(self) -> AvailableKeys:

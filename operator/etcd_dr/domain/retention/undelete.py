@@ -98,7 +98,7 @@ def _records(
         is_recovery_record = key.startswith(layout.recoveries) and "/" in key.removeprefix(layout.recoveries)
         removed_id = key.removeprefix(layout.removed).removesuffix(".json")
         is_removal_record = key.startswith(layout.removed) and removed_id not in snapshot_ids
-        if key in cluster_records or is_recovery_record or is_removal_record:
+        if key in cluster_records or is_recovery_record or is_removal_record or key.startswith(layout.undo):
             yield hidden
 
 

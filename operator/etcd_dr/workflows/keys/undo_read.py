@@ -157,8 +157,7 @@ def _read_records(
         key = keys[undo_id]
         try:
             loaded = reader.request(key, lambda: store.read(kind, key, limit_bytes=limit_bytes))
-            if loaded.record.id != undo_id:
-                raise ManifestInvalid("the record was copied from another location", subject=store.store.url(key))
+            _check_location(loaded.record, undo_id, url=store.store.url(key))
         except StoreUnreachable:
             raise
         except (StoreError, ManifestVersionUnknown) as error:
@@ -169,6 +168,11 @@ def _read_records(
         return loaded
 
     return dict(zip(keys, reader.read_all(read, list(keys)), strict=True))
+
+
+def _check_location(record: UndoRecord | UndoOutcome, undo_id: str, *, url: str) -> None:
+    if record.id != undo_id:
+        raise ManifestInvalid("the record was copied from another location", subject=url)
 
 
 def decode_key_range(record: UndoRecord, decoder: Decoder) -> KeyRange:
