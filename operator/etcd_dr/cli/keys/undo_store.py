@@ -15,7 +15,6 @@ from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import whoami
-from etcd_dr.domain.keys.plan import KeyAction
 from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo import describe_request
@@ -23,12 +22,21 @@ from etcd_dr.domain.keys.undo_jobs import UndoJob, UndoJobStatus, find_unfinishe
 from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.text import format_count
-from etcd_dr.errors import Cancelled, ConfigError, DecryptionFailed, EtcdDrError, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.errors import (
+    Cancelled,
+    ConfigError,
+    DecryptionFailed,
+    EtcdDrError,
+    SnapshotDamaged,
+    StoreError,
+    UnsupportedFormat,
+    UsageError,
+)
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.keys import KeyClient
 from etcd_dr.wiring.toolset import ConfiguredToolset
-from etcd_dr.workflows.keys.apply import KeyApplyResult, TransactionLimits
+from etcd_dr.workflows.keys.apply import KeyApplyResult
 from etcd_dr.workflows.keys.past import PastRange
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
 from etcd_dr.workflows.keys.table import open_key_table
@@ -48,11 +56,6 @@ class UndoPlan:
     request: str
     resumes: UndoJob | None
 
-    @property
-    def changed_keys(self) -> list[bytes]:
-        """The keys that are kept because they have changed since the job."""
-        return [entry.key for entry in self.plan.entries(KeyAction.KEPT_CHANGED)]
-
 
 @contextmanager
 def open_undo_store(invocation: Invocation, context: Context, client: KeyClient | None = None) -> Iterator[UndoStore]:
@@ -68,6 +71,14 @@ class UndoStore:
         self._optional_client = client
         self._stack = stack
         self._can_save = True
+
+    @property
+    def cluster_name(self) -> str:
+        """The cluster's name in the store, or its configured name if no store can be used."""
+        if self._has_store and self._can_save:
+            with suppress(StoreError, ConfigError, UsageError):
+                return self._access.cluster
+        return self._invocation.target().effective_name
 
     def list_jobs(self) -> tuple[UndoJob, ...]:
         """Return the jobs, newest first, and warn about unreadable records."""
@@ -208,11 +219,6 @@ class UndoStore:
                 "but it is listed as unfinished.",
                 error.next_step,
             )
-
-    def close_job(self, job: UndoJob, plan: KeyRestorePlan, *, request: str) -> None:
-        """Mark an interrupted job as finished, if its new plan has no writes left."""
-        saved = self.save(plan, request=request, pinned=job.pinned, resumes=job)
-        self.finish(saved, plan, KeyApplyResult(0, TransactionLimits()))
 
     @contextmanager
     def _require_record_if_destructive(self, plan: KeyRestorePlan) -> Iterator[None]:

@@ -43,6 +43,7 @@ def restored_keys(catalog: Catalog, objects: Sequence[HiddenObject], listed: Seq
         (f"{LAYOUT.verifications(OLD.id)}stored.json", DELETED_AT, True),
         (f"{LAYOUT.recoveries}20260801-a/plan.json", DELETED_AT, True),
         (f"{LAYOUT.recoveries}lock.json", DELETED_AT, False),
+        (LAYOUT.undo_data("20260820T104500Z-0123456789ab"), DELETED_AT, True),
         (f"{LAYOUT.folder(NEWEST.id)}awaited-{OLD.id}.json", EARLIER, False),
         (LAYOUT.decision(NEWEST.taken_at), DELETED_AT, False),
         (LAYOUT.removal_record(OLD.id), EARLIER, False),
