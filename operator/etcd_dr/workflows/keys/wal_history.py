@@ -86,6 +86,7 @@ class MemberWal:
             for index, _, at, stop in file_entries:
                 if (step := parse_wal_request(raw, at - start, stop - start, base=base, key_cache=names)) is not None:
                     steps.append((index, step))
+            del raw  # Keep only one WAL file in memory.
         return steps
 
     def value(self, put: WalPut) -> bytes:
@@ -113,10 +114,11 @@ def _read_range(file: int, start: int, end: int) -> bytes:
 
     The data is read in a loop, because one `pread` call returns at most 2 GB.
     """
-    buffer = bytearray()
-    while start + len(buffer) < end and (chunk := os.pread(file, end - start - len(buffer), start + len(buffer))):
-        buffer += chunk
-    return bytes(buffer)
+    chunks = []
+    while start < end and (chunk := os.pread(file, end - start, start)):
+        chunks.append(chunk)
+        start += len(chunk)
+    return b"".join(chunks)
 
 
 def list_wal_files(directory: Path) -> list[Path]:
