@@ -24,7 +24,9 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.keys import KeyClient
 from etcd_dr.workflows.keys.plan import KeyRestorePlan, join_by_key
 
-_TRANSACTIONS_IN_FLIGHT = 4
+_TRANSACTIONS_IN_FLIGHT = 8
+"""Concurrent transactions share etcd's disk syncs and hide the network latency."""
+
 _MAX_SINGLE_READS = 128
 """If more keys than this must be read again, the destination is read as a range."""
 

@@ -125,7 +125,7 @@ def test_remembers_a_lower_server_limit(
 
     assert result.is_complete
     assert client.values() == values
-    assert 0 < len(attempts) - len(client.commits) <= 20
+    assert 0 < len(attempts) - len(client.commits) <= 40
 
 
 @pytest.mark.parametrize("limits", [{"max_operations": 3}, {"max_request_bytes": 4000}])
