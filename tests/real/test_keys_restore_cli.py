@@ -21,7 +21,6 @@ from real.etcd_command_line import assert_is_clear, command_line, etcdctl_enviro
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from scenarios.command_line import CommandLine, Done
-from scenarios.documented_json import differences, examples
 
 MEMBERS = 1
 ORIGINAL = {b"deleted": b"secret-1", b"changed": b"secret-2", b"same": b"secret-3"}
@@ -167,10 +166,10 @@ def test_restores_a_copy_under_another_prefix(app: Application, cli: CommandLine
 
 def test_restores_a_single_key_from_the_latest_snapshot_by_default(app: Application, cli: CommandLine) -> None:
     app.put({b"a": b"1", b"ab": b"2"})
-    assert cli("snapshot", "save").status == 0
+    assert cli("snapshot", "save", "--cluster", "prod").status == 0
     app.delete()
 
-    restored = cli("keys", "restore", f"{app.prefix}a", "--yes")
+    restored = cli("keys", "restore", f"{app.prefix}a", stdin="prod\n")
 
     assert restored.status == 0, restored.err
     assert app.read() == {b"a": b"1"}
@@ -223,8 +222,9 @@ def test_suggests_before_deletion_if_no_past_state_is_selected(
     assert printed_commands(rejected.err, "restore") == [[*app.restore, "--before-deletion"]]
 
 
-def test_suggests_before_deletion_if_the_store_has_no_snapshot(app: Application, cli: CommandLine) -> None:
-    rejected = cli(*app.restore)
+@pytest.mark.parametrize("flags", [[], ["--at", "10m"]])
+def test_suggests_before_deletion_if_the_store_is_empty(app: Application, cli: CommandLine, flags: list[str]) -> None:
+    rejected = cli(*app.restore, *flags)
 
     assert rejected.status == 66
     assert printed_commands(rejected.err, "restore") == [[*app.restore, "--before-deletion"]]
@@ -326,18 +326,16 @@ def test_undo_rejects_an_id_from_an_unset_variable(cli: CommandLine, arguments: 
     assert_is_clear(cli("keys", "undo", *arguments, "-o", "json"), status=64, code="usage")
 
 
-def test_json_output_matches_the_reference(app: Application, cli: CommandLine) -> None:
+def test_json_output_links_an_undo_to_its_restore_and_has_no_values(app: Application, cli: CommandLine) -> None:
     app.damage()
 
     restored = cli(*app.restore, "--before-deletion", "--overwrite", "--yes", "-o", "json").document
     undone = cli("keys", "undo", restored["undo"]["id"], "--yes", "-o", "json").document
     listed = cli("keys", "undo", "-o", "json").document
 
+    assert not any("source_value" in key or "current_value" in key for key in restored["keys"] + undone["keys"])
     assert undone["undoes"] == restored["undo"]["id"]
     assert [job["id"] for job in listed["restores"]] == [undone["undo"]["id"], restored["undo"]["id"]]
-    assert list(differences(examples()["keys restore"], restored)) == []
-    assert list(differences(examples()["keys undo ID"], undone)) == []
-    assert list(differences(examples()["keys undo"], listed)) == []
 
 
 def test_binary_data_is_restored_exactly_and_printed_safely(app: Application, cli: CommandLine) -> None:

@@ -93,6 +93,7 @@ def _open_source(
     source = with_query(options.source, resumes.pinned) if resumes else options.source
     sources = KeySources(writer.invocation, writer.context, source)
     ignored = writer.undo_store.ignored_revisions(key_range, from_=source.from_) if source.before_deletion else ()
+    selects_by_time = _requested_query(options) == PastQuery(at=options.source.at)
     with ExitStack() as stack:
         try:
             past = stack.enter_context(sources.open_past(key_range, ignored_revisions=ignored))
@@ -108,7 +109,7 @@ def _open_source(
                 )
             elif isinstance(error, KeyNotFound):
                 error.next_step = prefix_hint(writer.invocation, key_range, source) or error.next_step
-            elif isinstance(error, SnapshotNotFound) and _requested_query(options) == PastQuery():
+            elif isinstance(error, SnapshotNotFound) and selects_by_time:
                 error.next_step = hint(_before_deletion_hint(options), error.next_step)
             raise
         yield past

@@ -58,7 +58,7 @@ class KeyWriter:
 
     @property
     def _cluster(self) -> str:
-        return self.invocation.target().effective_name
+        return self.undo_store.cluster_name
 
     def show_plan(self, restore: PlannedKeyRestore) -> None:
         """Print the plan. With JSON or YAML output, it is printed to standard error, and only if a prompt follows."""
@@ -138,7 +138,7 @@ class KeyWriter:
         """Print the undo command, even with --quiet, because the process can be killed during the writes."""
         advice = self._undo_hint(saved)
         self.invocation.process.error_hints.append(advice)
-        draw(Screen(self.invocation.stderr), hint_block(f"Saved the undo record. {advice}", label=""))
+        draw(Screen(self.invocation.stderr), hint_block(advice, label=""))
 
     def _undo_hint(self, saved: SavedUndo) -> str:
         return hint("To revert the changes of this command, run:", ShellCommand(self._undo_command(saved)))
