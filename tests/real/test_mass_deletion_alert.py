@@ -1,0 +1,51 @@
+"""The command in a mass-deletion alert, with a real etcd and the operator."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from pathlib import Path
+
+from etcd_dr.hints import hint_commands
+from real.operator_process import OperatorUnderTest, operator_settings
+from real.peers.local_cluster import LocalCluster, encoded
+from scenarios.command_line import CommandLine
+
+ROUTES = {"key": encoded(b"/apisix/routes/"), "range_end": encoded(b"/apisix/routes0")}
+
+
+def test_alert_command_restores_the_keys_after_compaction_and_retention(
+    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
+) -> None:
+    cluster = fresh_cluster(size=1)
+    command = CommandLine(tmp_path)
+    config = operator_settings(
+        cluster, tmp_path, retention={"keep_last": 1}, tripwire={"interval": "1s", "min_keys": 50}
+    )
+    puts = [{"key": encoded(b"/apisix/routes/%d" % number), "value": encoded(b"original")} for number in range(100)]
+    with cluster.gateway() as gateway:
+        gateway.call("/v3/kv/txn", {"success": [{"requestPut": put} for put in puts]})
+        with OperatorUnderTest(tmp_path, config) as operator:
+            operator.wait_for_metrics("keys{", 'restorable_points{cluster="prod",store="main"} 1.0')
+            gateway.put(b"/apisix/routes/1", b"changed after the snapshot")
+            gateway.put(b"/apisix/routes/new", b"created after the snapshot")
+            deleted = gateway.call("/v3/kv/deleterange", {**ROUTES, "prev_kv": True})["prev_kvs"]
+            operator.wait_for_event("snapshot.pinned", times=2)  # The second pin has the prefix.
+            assert operator.stop() == 0
+        findings = command("health", "-o", "json").document["findings"]
+        [alert] = [finding for finding in findings if finding["code"] == "data.mass_deletion"]
+        assessment = command("recover", "assess")
+
+        gateway.put(b"/apisix/routes/temporary", b"")
+        response = gateway.call("/v3/kv/deleterange", ROUTES)
+        gateway.call("/v3/kv/compaction", {"revision": response["header"]["revision"], "physical": True})
+        assert command("snapshot", "save").status == 0
+        assert command("snapshot", "prune", "--yes").status == 0
+
+        result = command(*shlex.split(hint_commands(alert["next_step"])[0])[1:], "--yes")
+        restored = gateway.call("/v3/kv/range", ROUTES).get("kvs", [])
+
+    assert "mostly under /apisix/routes/" in alert["summary"]
+    assert "keys restore --prefix /apisix/routes/ --from" in assessment.out
+    assert result.status == 0, result.err
+    assert {entry["key"]: entry["value"] for entry in restored} == {entry["key"]: entry["value"] for entry in deleted}
