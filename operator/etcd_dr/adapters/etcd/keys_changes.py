@@ -9,11 +9,14 @@ A watch does not mark the end of the history, and silence proves nothing. The re
 
 If a response is too large, etcd is asked to split it into fragments. The member's CPU time for a fragment is quadratic
 in its number of events, and deletion events are tiny. Deletions are therefore read from a second, unfragmented watch.
+That requires progress notifications. Without them, fragmentation is turned off once the rest of the response fits,
+which avoids the cost for a recent deletion.
 """
 
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
@@ -22,7 +25,12 @@ from operator import attrgetter
 from etcd_dr.adapters.etcd.connection import MemberConnection
 from etcd_dr.adapters.etcd.history import event_to_key_version
 from etcd_dr.adapters.etcd.keys_connection import ClusterConnection, FailoverRetries
-from etcd_dr.adapters.etcd.keys_errors import exceeds_message_limit, is_permission_denied
+from etcd_dr.adapters.etcd.keys_errors import (
+    MAX_KEY_RESPONSE_BYTES,
+    exceeds_message_limit,
+    is_permission_denied,
+    rejected_message_bytes,
+)
 from etcd_dr.adapters.etcd.keys_pages import count_request, revision_request
 from etcd_dr.adapters.etcd.keys_quiet import scan_for_changes
 from etcd_dr.adapters.etcd.keys_watch import PolledWatch
@@ -37,6 +45,7 @@ _PROGRESS_INTERVAL_SECONDS = 0.03
 _SCAN_DELAY_SECONDS = 0.2  # etcd serves watches on past revisions every 100 ms.
 _FIRST_RELIABLE_VERSION = EtcdVersion(3, 5, 13)
 _MAX_SCANNED_KEYS = 1000
+_UNFRAGMENTED_TAIL_BYTES = MAX_KEY_RESPONSE_BYTES * 3 // 4
 _ALL_KEYS = KeyRange(b"")
 _NO_PUTS = rpc_pb2.WatchCreateRequest.NOPUT
 _NO_DELETIONS = rpc_pb2.WatchCreateRequest.NODELETE
@@ -47,6 +56,7 @@ class ChangeReplay:
     """A single-use replay that continues on another member without repeating or skipping a change.
 
     All changes up to revision `after` have been yielded, and so have the next `yielded_count` changes.
+    `bytes_to_fragment` is the amount of data to read before fragmentation is turned off again.
     """
 
     cluster: ClusterConnection
@@ -55,12 +65,14 @@ class ChangeReplay:
     until: int
     yielded_count: int = 0
     is_fragmented: bool = False
+    bytes_to_fragment: float = math.inf
     watches_all_keys: bool = False
     event_filter: rpc_pb2.WatchCreateRequest.FilterType | None = None
 
     def changes(self) -> Generator[KeyVersion]:
         retries = FailoverRetries(self.cluster, self.key_range.start)
         should_split = False
+        is_first_rejection = True
         while self.after < self.until and not should_split:
             with retries.attempt() as member:
                 # This read waits until the member has applied the last revision, and renews an expired token.
@@ -75,8 +87,11 @@ class ChangeReplay:
                         retries.reset()
                     if self.is_fragmented or not exceeds_message_limit(error):
                         raise
-                    should_split = has_progress and self.event_filter is None
+                    should_split = has_progress and self.event_filter is None and not self.yielded_count
                     self.is_fragmented = True
+                    if is_first_rejection and not has_progress:
+                        self.bytes_to_fragment = rejected_message_bytes(error) - _UNFRAGMENTED_TAIL_BYTES
+                    is_first_rejection = False
         if should_split:
             yield from self._merge_separate_watches()
 
@@ -111,7 +126,7 @@ class ChangeReplay:
         )
         with closing(PolledWatch(member, request, seconds=self.cluster.transfer_seconds)) as watch:
             _wait_for_response(watch)  # The first response confirms that the watch was created.
-            while self.after < self.until:
+            while self.after < self.until and self.is_fragmented == request.fragment:
                 response = _wait_for_response(watch, requests_progress=True) if has_progress else self._scan(watch)
                 if response is None:
                     return
@@ -128,6 +143,12 @@ class ChangeReplay:
                 if change.revision > self.until:
                     self.after = self.until
                     return
+                if self.bytes_to_fragment <= 0 and revisions and change.revision not in revisions:
+                    self.after = change.revision - 1
+                    self.yielded_count -= position
+                    self.is_fragmented = False
+                    self.bytes_to_fragment = math.inf
+                    return
                 revisions.add(change.revision)
                 if self._is_selected(change):
                     position += 1
@@ -136,6 +157,7 @@ class ChangeReplay:
                         yield change
             if not response.fragment:
                 break
+            self.bytes_to_fragment -= response.ByteSize()
             response = _wait_for_response(watch)
         self.yielded_count -= position
         has_caught_up = not revisions if has_progress else 0 < len(revisions) < _FULL_BATCH_REVISIONS

@@ -37,7 +37,13 @@ def exceeds_message_limit(error: EtcdError) -> bool:
     return "larger than max" in _detail(error)
 
 
-def exceeds_operation_limit(error: EtcdError) -> bool:
+def rejected_message_bytes(error: EtcdError) -> int:
+    """Return the size of the message that gRPC rejected, or 0 if gRPC did not report it."""
+    match = re.search(r"larger than max \((\d+)", _detail(error))
+    return int(match[1]) if match else 0
+
+
+def _exceeds_operation_limit(error: EtcdError) -> bool:
     return "too many operations" in _detail(error)
 
 
@@ -64,7 +70,7 @@ def explain_read_error(error: EtcdError, key_range: KeyRange) -> EtcdError:
 
 
 def explain_write_error(error: EtcdError) -> EtcdError:
-    if exceeds_operation_limit(error):
+    if _exceeds_operation_limit(error):
         return _transaction_error(error, "operations", "--max-txn-ops")
     # gRPC rejects a request before etcd does if it exceeds the limit by more than 512 KiB (etcd: v3rpc/grpc.go).
     if "request is too large" in _detail(error) or exceeds_message_limit(error):
