@@ -19,7 +19,7 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.plan import KeyAction, PlannedKey
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.writes import ConditionalWrite
-from etcd_dr.errors import AccessDenied, EtcdDrError, RevisionUnavailable, TransactionTooLarge
+from etcd_dr.errors import AccessDenied, EtcdDrError, TransactionTooLarge
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.keys import KeyClient
 from etcd_dr.workflows.keys.plan import KeyRestorePlan, join_by_key
@@ -74,7 +74,10 @@ class KeyApplyResult:
     counts: Counter[KeyAction] = field(default_factory=Counter)
     """The number of completed writes for each action."""
     written: dict[bytes, int] = field(default_factory=dict)
-    """The revision of each completed write, or 0 if unknown. Includes keys that already had the wanted state."""
+    """The revision of each completed write, including keys that already had the wanted state.
+
+    The revision is 0 for a deletion that etcd did not confirm, because another client may have deleted the key.
+    """
     conflicts: list[KeyConflict] = field(default_factory=list)
     oversized: list[OversizedKey] = field(default_factory=list)
     unconfirmed: set[bytes] = field(default_factory=set)
@@ -108,7 +111,6 @@ def apply_plan(plan: KeyRestorePlan, client: KeyClient, limits: TransactionLimit
         with context.phase("writing keys"):
             writer.write(KeyAction.CREATE, KeyAction.OVERWRITE)
             writer.write(KeyAction.DELETE)
-            writer.find_deletion_revisions()
     except EtcdDrError as error:
         result.error = error
     result.conflicts.sort(key=lambda conflict: conflict.key)
@@ -245,30 +247,6 @@ class _PlanWriter:
             return
         for key in sorted(keys):
             yield from self._client.read_range(KeyRange(key, is_single_key=True))
-
-    def find_deletion_revisions(self) -> None:
-        """Look up the revisions of deletions whose response was lost, so that `--before-deletion` can ignore them.
-
-        A revision that also changed other keys belongs to another client.
-        """
-        keys = {key for key, revision in self._result.written.items() if not revision}
-        if not keys:
-            return
-        destination = self._plan.destination
-        until = self._client.status(destination).revision
-        deleted_at: dict[bytes, int] = {}
-        foreign_revisions = set()
-        try:
-            for change in self._client.read_changes(destination, after=self._plan.revision, until=until):
-                if change.value is None and change.key in keys:
-                    deleted_at.setdefault(change.key, change.revision)
-                else:
-                    foreign_revisions.add(change.revision)
-        except RevisionUnavailable:
-            return
-        for key, revision in deleted_at.items():
-            if revision not in foreign_revisions:
-                self._result.written[key] = revision
 
 
 def _classify_write(write: ConditionalWrite) -> KeyAction:

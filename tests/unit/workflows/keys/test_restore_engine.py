@@ -187,16 +187,15 @@ def test_lost_responses_are_not_conflicts(client: FakeKeyClient, make_plan: Make
 
     assert result.counts == {KeyAction.CREATE: 299, KeyAction.OVERWRITE: 1, KeyAction.DELETE: 1}
     assert result.is_complete
-    assert result.revisions == (range(plan.revision + 1, client.revision + 1),)
 
 
-def test_revisions_exclude_a_larger_deletion_by_another_client(client: FakeKeyClient, make_plan: MakePlan) -> None:
+def test_deletion_by_another_client_has_no_revision(client: FakeKeyClient, make_plan: MakePlan) -> None:
     client.put(b"/app/a", b"old")
     client.put(b"/app/extra", b"new")
     plan = make_plan({b"/app/a": b"old"})
-    client.delete_prefix(b"/app/")
+    client.delete(b"/app/extra")
 
-    assert apply(plan, client).revisions == ()
+    assert apply(plan, client).written == {b"/app/extra": 0}
 
 
 @pytest.mark.parametrize(
