@@ -29,6 +29,7 @@ from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo_jobs import UndoJob, UndoJobStatus
 from etcd_dr.errors import (
+    AccessDenied,
     ConfigError,
     ForeignCluster,
     IdentityMissing,
@@ -425,12 +426,58 @@ def test_own_deletions_are_ignored_in_any_overlapping_range(user: Workstation, k
     assert user.ignored_revisions(key_range, from_="other.db") == []
 
 
-def test_concurrent_deletion_of_a_key_to_prune_is_not_ignored(user: Workstation) -> None:
-    user.before_writing(b"/shop/other", lambda: user.etcd.delete(b"/shop/empty"))
+def test_concurrent_deletion_of_the_prefix_is_not_ignored(user: Workstation) -> None:
+    user.before_writing(b"/shop/other", lambda: user.etcd.delete_prefix(b"/shop/"))
 
     user.restore()
 
-    assert user.ignored_revisions() == [user.etcd.revision]
+    assert user.ignored_revisions() == []
+
+
+def test_concurrent_deletion_of_a_key_to_prune_is_reverted_with_the_job(user: Workstation) -> None:
+    user.before_writing(b"/shop/other", lambda: user.etcd.delete(b"/shop/empty"))
+
+    user.undo(user.restore())
+
+    assert user.etcd.values() == BEFORE
+
+
+def test_resuming_records_the_deletions_of_a_killed_restore_and_no_others(user: Workstation) -> None:
+    user.interrupt_at(b"/shop/empty")
+    user.is_killed_before_finishing = True
+    user.restore()
+    own_deletion = user.etcd.revision
+    user.etcd.delete(b"/shop/changed")
+    for key in (b"/shop/empty", b"/shop/later"):
+        user.etcd.put(key, b"not in the undo record")
+        user.etcd.delete(key)
+
+    user.restore()
+
+    assert user.ignored_revisions() == [own_deletion]
+
+
+def test_resuming_records_the_deletions_of_a_killed_undo_and_no_others(user: Workstation) -> None:
+    restore_id = user.restore(only_create=True)
+    user.is_killed_before_finishing = True
+    user.undo(restore_id)
+    last = user.etcd.revision
+    user.etcd.delete(b"/shop/empty")
+
+    user.undo(restore_id)
+
+    assert user.ignored_revisions() == [last - 1, last]
+
+
+def test_job_that_certainly_wrote_nothing_is_not_resumed(user: Workstation) -> None:
+    def deny() -> None:
+        raise AccessDenied("permission denied")
+
+    user.before_writing(b"/shop/other", deny)
+
+    user.restore({b"/shop/other": b"3"})
+
+    assert user.resumable() is None
 
 
 def test_revisions_are_not_ignored_in_another_history_with_the_same_cluster_id(user: Workstation) -> None:

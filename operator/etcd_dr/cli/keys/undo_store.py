@@ -212,7 +212,7 @@ class UndoStore:
         if saved is None:
             return
         try:
-            save_outcome(self._access.archive, saved, plan, result)
+            save_outcome(self._access.archive, saved, plan, result, self._client)
         except EtcdDrError as error:
             self._warn(
                 f"cannot add the result to undo record {saved.id}: {error.message}. The change can still be undone, "

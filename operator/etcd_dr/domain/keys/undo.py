@@ -101,7 +101,7 @@ class UndoOutcome(StoredRecord):
     unconfirmed: tuple[NumberSpan, ...]
     """The positions of the writes that may or may not have been applied."""
     deletion_revisions: tuple[NumberSpan, ...]
-    """The revisions at which the run deleted keys."""
+    """The revisions at which the run deleted keys, including unrecorded deletions of the runs that it resumed."""
     deletions_digest: Digest
     """A digest of `id` and the deleted keys with their revisions, which identifies the cluster's history."""
 

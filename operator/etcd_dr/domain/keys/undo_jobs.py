@@ -26,6 +26,14 @@ class UndoRun:
     signature: SignatureCheck
     outcome_error: EtcdDrError | None = None
 
+    @property
+    def has_unknown_writes(self) -> bool:
+        return self.outcome is None or bool(self.outcome.unconfirmed)
+
+    @property
+    def may_have_written(self) -> bool:
+        return self.outcome is None or bool(self.outcome.written or self.outcome.unconfirmed)
+
     def may_belong_to(self, cluster_id: int, revision: int) -> bool:
         """Return whether the run can have happened on a cluster with this ID and current revision."""
         return self.record.etcd_cluster_id == format_etcd_id(cluster_id) and self.record.revision <= revision
@@ -102,13 +110,14 @@ def group_jobs(runs: Iterable[UndoRun]) -> tuple[UndoJob, ...]:
 def find_unfinished_job(
     jobs: Sequence[UndoJob], request: str, *, cluster_id: int, revision: int, now: datetime
 ) -> UndoJob | None:
-    """Return the latest job of a request if it is recent, unfinished and not undone. The job may be untrusted."""
+    """Return the latest job of a request if it is recent, partly applied and not undone. The job may be untrusted."""
     for job in jobs:
         last = job.runs[-1]
         if last.record.request_digest != digest_request(last.record.id, request):
             continue
         if not last.may_belong_to(cluster_id, revision):
             continue
-        is_open = job.status is UndoJobStatus.UNFINISHED and job.undone_by is None
+        has_started = any(run.may_have_written for run in job.runs)
+        is_open = has_started and job.status is UndoJobStatus.UNFINISHED and job.undone_by is None
         return job if is_open and abs(now - last.record.created_at) <= RESUME_PERIOD else None
     return None

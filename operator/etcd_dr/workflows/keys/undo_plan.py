@@ -108,7 +108,7 @@ def _read_attempts(
 ) -> Iterator[_AttemptedWrite]:
     outcome = run.outcome
     applied_keys = None
-    if outcome is None or outcome.unconfirmed:
+    if run.has_unknown_writes:
         applied_keys = _find_applied_keys(data, client, until, context)
     for position, entry in enumerate(data):
         if outcome is not None and not spans_contain(outcome.unconfirmed, position):

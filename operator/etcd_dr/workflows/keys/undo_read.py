@@ -163,7 +163,9 @@ def _read_records(
         except (StoreError, ManifestVersionUnknown) as error:
             return error
         except ManifestInvalid as error:
-            error.next_step = _INVALID_OUTCOME_HINT if kind is UndoOutcome else _INVALID_RECORD_HINT
+            error.next_step = (
+                _INVALID_OUTCOME_HINT if key == store.layout.undo_outcome(undo_id) else _INVALID_RECORD_HINT
+            )
             return error
         return loaded
 

@@ -30,10 +30,12 @@ from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import ForeignCluster, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Encoder
+from etcd_dr.ports.keys import KeyClient
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.fallback import call_store
 from etcd_dr.workflows.keys.apply import KeyApplyResult
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
+from etcd_dr.workflows.keys.undo_deletions import find_unrecorded_deletions
 from etcd_dr.workflows.keys.undo_read import MAX_OUTCOME_BYTES
 from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.snapshots.claim import claim_prefix
@@ -60,6 +62,7 @@ class SavedUndo:
 
     record: UndoRecord
     archive: Archive
+    resumes: UndoJob | None = None
 
     @property
     def id(self) -> str:
@@ -104,7 +107,7 @@ def save_undo(archive: Archive, plan: KeyRestorePlan, origin: UndoOrigin, *, enc
 
     def save(store: Archive) -> SavedUndo:
         claim_prefix(store, etcd_cluster_id=plan.cluster_id, claimed_by=origin.created_by)
-        return SavedUndo(_write_run(store, plan, origin, encoder), store)
+        return SavedUndo(_write_run(store, plan, origin, encoder), store, origin.resumes)
 
     with archive.context.phase("saving the undo record"):
         return next(write_to_each_store(archive, save, description=_DESCRIPTION))
@@ -178,11 +181,15 @@ def _count_writes(writes: KeyRestorePlan | KeyApplyResult) -> UndoCounts:
     )
 
 
-def save_outcome(archive: Archive, saved: SavedUndo, plan: KeyRestorePlan, result: KeyApplyResult) -> None:
+def save_outcome(
+    archive: Archive, saved: SavedUndo, plan: KeyRestorePlan, result: KeyApplyResult, client: KeyClient
+) -> None:
     """Record which writes were applied. Another store is used only if the store that holds the record fails."""
     written = []
     unconfirmed = []
-    deletions = []
+    deletions = set()
+    if saved.resumes is not None and result.error is None:
+        deletions = find_unrecorded_deletions(saved.resumes, plan, client)
     for position, planned in enumerate(plan.writes()):
         revision = result.written.get(planned.key)
         if revision is not None:
@@ -190,7 +197,7 @@ def save_outcome(archive: Archive, saved: SavedUndo, plan: KeyRestorePlan, resul
         elif planned.key in result.unconfirmed:
             unconfirmed.append(position)
         if revision and planned.action is KeyAction.DELETE:
-            deletions.append((revision, planned.key))
+            deletions.add((revision, planned.key))
     outcome = UndoOutcome(
         id=saved.id,
         finished_at=archive.context.clock.now(),
