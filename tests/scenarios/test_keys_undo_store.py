@@ -434,12 +434,12 @@ def test_concurrent_deletion_of_the_prefix_is_not_ignored(user: Workstation) -> 
     assert user.ignored_revisions() == []
 
 
-def test_concurrent_deletion_of_a_key_to_prune_is_reverted_with_the_job(user: Workstation) -> None:
+def test_concurrent_deletion_of_a_key_to_prune_is_not_ignored(user: Workstation) -> None:
     user.before_writing(b"/shop/other", lambda: user.etcd.delete(b"/shop/empty"))
 
-    user.undo(user.restore())
+    user.restore()
 
-    assert user.etcd.values() == BEFORE
+    assert user.ignored_revisions() == [user.etcd.revision]
 
 
 def test_resuming_records_the_deletions_of_a_killed_restore_and_no_others(user: Workstation) -> None:

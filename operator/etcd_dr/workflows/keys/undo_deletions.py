@@ -31,7 +31,8 @@ def find_own_deletions(
     status = client.status(key_range)
     list_segments = cache(lambda: list_changes(archive))
     revisions = []
-    for job, run in ((job, run) for job in jobs for run in job.runs):
+    runs = [(job, run) for job in jobs for run in job.runs]
+    for job, run in runs:
         outcome = run.outcome
         if outcome is None or not outcome.deletion_revisions or not run.signature.is_acceptable:
             continue
@@ -52,7 +53,7 @@ def find_unrecorded_deletions(job: UndoJob, plan: KeyRestorePlan, client: KeyCli
     """Return the (revision, key) pairs of the deletions that a job made without recording them. `plan` resumes the job.
 
     etcd does not record who deleted a key. A revision is attributed to the job if it only deleted keys that the job
-    was about to delete. Those values are in the undo record, so `keys undo` restores them in either case.
+    was about to delete. Those values are in the undo record in either case.
     """
     deletions: set[tuple[int, bytes]] = set()
     for run in job.runs:
