@@ -240,6 +240,22 @@ def test_an_empty_source_does_not_prune_the_range(app: Application, cli: Command
     assert app.read() == {b"a": b"1"}
 
 
+def test_an_unusable_store_prevents_overwriting_but_not_creating(app: Application, cli: CommandLine) -> None:
+    Path(cli.store, "v1").write_text("not a directory")
+    restore = (*app.restore, "--at-revision", app.damage(), "--yes")
+
+    rejected = cli(*restore, "--overwrite")
+
+    assert "cannot save the values" in rejected.err
+    assert app.read() == DAMAGED
+
+    restored = cli(*restore)
+
+    assert restored.status == 0, restored.err
+    assert app.read() == ORIGINAL | DAMAGED
+    assert printed_commands(restored.out + restored.err, "undo") == []
+
+
 def test_overwriting_requires_a_store_but_a_preview_does_not(app: Application, cli_without_store: CommandLine) -> None:
     restore = (*app.restore, "--at-revision", app.damage(), "--overwrite")
 
@@ -528,6 +544,7 @@ def test_requires_write_permission_only_for_the_prefix(
     restored = cli(*restore, "--yes", environment=writer)
 
     assert restored.status == 0, restored.err
+    assert "Resumes:" not in restored.out  # The denied run wrote nothing, so it must not pin the source.
     assert read_values() == set(ORIGINAL.values())
     assert cli(*printed_commands(restored.out, "undo")[0], "--yes", environment=writer).status == 0
     assert read_values() == set(DAMAGED.values())

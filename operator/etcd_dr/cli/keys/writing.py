@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import cached_property
 
 from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.keys.plan_output import describe_writes, plan_page
@@ -44,7 +45,7 @@ def open_key_writer(invocation: Invocation, options: KeyWriteOptions) -> Iterato
             yield KeyWriter(invocation, options, quiet_period, context, toolset, client, undo_store)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class KeyWriter:
     """The connections and options of a command that writes keys."""
 
@@ -56,7 +57,7 @@ class KeyWriter:
     client: KeyClient
     undo_store: UndoStore
 
-    @property
+    @cached_property
     def _cluster(self) -> str:
         return self.undo_store.cluster_name
 
