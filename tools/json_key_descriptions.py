@@ -11,9 +11,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import StrEnum
 
+from etcd_dr.documents.key_restore import KeyOutcome
 from etcd_dr.domain.database import DamageSeverity
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.report import MemberRole
+from etcd_dr.domain.keys.comparison import KeyDiffState
+from etcd_dr.domain.keys.plan import KeyAction
+from etcd_dr.domain.keys.undo_jobs import UndoJobStatus
 from etcd_dr.domain.maintenance.plan import DefragmentationBlockReason
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.nodes.owners import OwnerState
@@ -74,6 +78,25 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "way": RecoveryMethod,
         "obstacle": "why the method is not possible, or empty if it is possible",
         "needs_hands": "the manual steps that the method requires",
+    },
+    "<key range>": {"prefix": "the prefix or the single key, in base64; empty with `--all`"},
+    "<key source>": {
+        "taken_at": "a time at which the keys had this state, or null if unknown",
+        "is_complete": "false if keys may be missing, because the state was reconstructed from a partial WAL",
+    },
+    "<key version>": {
+        "key": "in base64, as in etcdctl",
+        "lease": "the lease ID, or 0 for no lease; as in etcdctl, this is a number that can exceed 2^53",
+        "value": "in base64; present only with `--show-values`, in `keys get`, and in `keys diff` for a single key",
+    },
+    "<key deletion>": {
+        "at": "null unless the deletion is in the change log",
+        "is_exact": "false if the deletion was inferred from two states, and happened somewhere in these revisions",
+        "key_count": "the number of deleted keys, excluding keys that had a lease",
+        "missing_count": "the number of these keys that have not been recreated",
+    },
+    "<history gap>": {
+        "first_revision": "the first revision that could not be searched; both revisions are null if they are unknown",
     },
     "snapshot list": {
         "snapshots": "sorted from newest to oldest",
@@ -242,6 +265,46 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "results.way_on": "how to resolve the problem that blocks the object",
         "left_out": "selected objects that require a manual step",
         "left_out.command": "the command that restores the object, or null for an entry of the plan",
+    },
+    "keys list": {"kvs": "sorted by key"},
+    "keys list --deleted": {
+        "missing_in": "the source from which the keys are still missing at `revision`",
+        "deletions": "the operations that deleted the keys, newest first",
+        "leased_count": "the number of deleted keys that are not listed because they had a lease",
+        "deleted.revision": "the revision of the deletion, or an upper bound if `is_exact` is false",
+        "deleted.prev_kv": "the last known version of the key",
+    },
+    "keys history": {
+        "is_truncated": "true if `--limit` excluded older events",
+        "events": "sorted from newest to oldest",
+        "events.type": "`put` or `delete`; a deletion has no `kv.value`",
+        "events.at": "null unless the event is in the change log",
+        "events.is_exact": "false for a deletion in a gap; `kv.mod_revision` is then an upper bound",
+    },
+    "keys diff": {
+        "after": "the running cluster, the source in `--to`, or the final state of `--from` if no etcd is configured",
+        "differences.state": (KeyDiffState, "only values are compared, and unchanged keys are not listed"),
+        "differences.before": "null if the key does not exist; the same applies to `after`",
+    },
+    "keys restore": {
+        "deletion": "the deletion that `--before-deletion` selected, or null",
+        "other_deletions": "other deletions in the range whose keys are still missing",
+        "target.range": "the range that is written; it differs from `range` with `--to-prefix`",
+        "resumes": "the ID of the interrupted run that this run continues, or null",
+        "undoes": "the ID of the restore that `keys undo` reverts, or null",
+        "result": "null with `--dry-run`",
+        "undo": "null if no undo record was saved",
+        "keys.key": "in base64",
+        "keys.action": KeyAction,
+        "keys.outcome": (KeyOutcome, "mismatch means that the key differed from the plan when it was read back"),
+        "keys.source_value": "in base64; present only with `--show-values`; the same applies to `current_value`",
+    },
+    "keys undo without an ID": {
+        "restores": "sorted from newest to oldest",
+        "restores.range": "null if the record cannot be decrypted",
+        "restores.status": UndoJobStatus,
+        "restores.undoes": "the ID of the restore that this entry reverted, or null",
+        "restores.undone_by": "the ID of the entry that reverted this restore, or null",
     },
     "drill run": {
         "meets_objective": "null if no objective is configured or no RTO was measured",

@@ -46,3 +46,34 @@ def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster, tmp_p
     assert restore.status == 0, restore.err
     assert cli(*diff).document["counts"] == {"created": 0, "changed": 0, "deleted": 0, "unchanged": 2}
     assert cli("keys", "list", "--prefix", "/app/", "--deleted", "-o", "json").document["deleted"] == []
+
+
+def test_before_deletion_skips_keys_that_a_restore_pruned(shared_cluster, tmp_path):
+    cli = command_line(shared_cluster, tmp_path)
+    with shared_cluster.gateway() as etcd:
+        revision = etcd.put_through(b"/pruned/old", b"old")
+        etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/pruned/old")})
+        etcd.put_through(b"/pruned/new", b"new")
+    selection = ["--prefix", "/pruned/", "--before-deletion"]
+    assert cli("keys", "restore", *selection, "--prune", "--yes").status == 0
+
+    document = cli("keys", "diff", *selection, "-o", "json").document
+
+    assert (document["before"]["revision"], document["differences"]) == (revision, [])
+
+
+def test_json_output_of_restore_and_undo_has_the_documented_keys(shared_cluster, tmp_path):
+    cli = command_line(shared_cluster, tmp_path)
+    with shared_cluster.gateway() as etcd:
+        etcd.put_through(b"/json/1", b"old")
+        etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/json/1")})
+        etcd.put_through(b"/json/1", b"new")
+    flags = ["--overwrite", "--show-values", "--yes", "-o", "json"]
+
+    restore = cli("keys", "restore", "--prefix", "/json/", "--before-deletion", *flags).document
+    undo = cli("keys", "undo", restore["undo"]["id"], *flags).document
+    listing = cli("keys", "undo", "-o", "json").document
+
+    assert list(differences(examples()["keys restore"], restore)) == []
+    assert list(differences(examples()["keys undo"], undo)) == []
+    assert list(differences(examples()["keys undo without an ID"], listing)) == []

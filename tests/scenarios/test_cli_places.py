@@ -218,5 +218,6 @@ def test_answers_have_the_documented_keys(cli: CommandLine, manifest: Path) -> N
 
 def test_every_command_has_its_example() -> None:
     names = {command.full_name for command in ROOT.runnable_commands()} - {"completion", "demo", "operator"}
+    names |= {"keys list --deleted", "keys undo without an ID"}
 
     assert set(examples()) == names | {"error", "doctor over ssh", "docs page", "report file", "restore --dry-run"}

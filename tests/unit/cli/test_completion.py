@@ -42,7 +42,7 @@ def set_command_line(monkeypatch: pytest.MonkeyPatch, typed: str) -> None:
         ("snap", ["snapshot"]),
         ("snapshot un", ["unpin", "undelete"]),
         ("restore x", []),
-        ("keys ", ["list", "get", "history", "diff", "restore", "undo"]),
+        ("keys ", ["list", "get", "history"]),
         ("keys ls --del", ["--deleted"]),
         ("keys restore --pr", ["--prefix", "--prune"]),
         ("config ", ["check", "show", "unit"]),

@@ -74,4 +74,6 @@ def test_suggested_commands_keep_connection_and_encryption_options_but_no_passwo
 
     command = completer.complete_command(f"etcd-dr keys {verb} /a")
 
-    assert command == f"etcd-dr keys {verb} --endpoints http://etcd:2379 --user app --recipient age1x --identity a.key /a"
+    assert (
+        command == f"etcd-dr keys {verb} --endpoints http://etcd:2379 --user app --recipient age1x --identity a.key /a"
+    )

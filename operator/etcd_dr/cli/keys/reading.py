@@ -7,12 +7,15 @@ from dataclasses import replace
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import keys_command, with_query
 from etcd_dr.cli.keys.sources import KeySources
+from etcd_dr.cli.keys.undo_store import open_undo_store
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.commands import KeySourceOptions
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.domain.text import format_count
-from etcd_dr.errors import Cancelled, EtcdDrError, KeyNotFound
+from etcd_dr.domain.text import escape_unprintable, format_count
+from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, KeyNotFound
 from etcd_dr.hints import hint
+from etcd_dr.ports.context import Context
+from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.keys.past import PastRange
 
 
@@ -37,8 +40,27 @@ def read_past(invocation: Invocation, key_range: KeyRange, source: KeySourceOpti
 
 def _open_past(invocation: Invocation, key_range: KeyRange, source: KeySourceOptions) -> PastRange:
     with cancel_on_signals() as switch:
-        sources = KeySources(invocation, invocation.context(switch), source)
-        return invocation.cleanup.enter_context(sources.open_past(key_range))
+        context = invocation.context(switch)
+        sources = KeySources(invocation, context, source)
+        searches_cluster = source.before_deletion and source.from_ in (None, "now")
+        ignored = _own_deletions(invocation, context, key_range) if searches_cluster else ()
+        return invocation.cleanup.enter_context(sources.open_past(key_range, ignored_revisions=ignored))
+
+
+def _own_deletions(invocation: Invocation, context: Context, key_range: KeyRange) -> tuple[range, ...]:
+    """Return the revisions that `keys restore --before-deletion` skips, so that all commands select the same state."""
+    target = invocation.target()
+    if target.store is None or target.etcd is None:
+        return ()
+    try:
+        with (
+            ConfiguredToolset(target, context).open_key_client() as client,
+            open_undo_store(invocation, context, client) as undo_store,
+        ):
+            return undo_store.ignored_revisions(key_range)
+    except EtcdError as error:
+        invocation.note(escape_unprintable(f"note: cannot exclude deletions by earlier restores: {error.message}"))
+        return ()
 
 
 def prefix_hint(invocation: Invocation, key_range: KeyRange, source: KeySourceOptions) -> str:

@@ -46,7 +46,16 @@ def test_text_with_tabs_and_line_breaks_is_plain_text(value):
 def test_single_line_json_is_compared_element_by_element():
     lines = diff_values(b'{"uri":"/a,{b}","ports":[80],"tags":[]}', b'{"uri":"/a,{b}","ports":[81],"tags":[]}')
 
-    assert lines[1:] == [" {", '   "uri": "/a,{b}",', '   "ports": [', "-    80", "+    81", "   ],", '   "tags": []', " }"]
+    assert lines[1:] == [
+        " {",
+        '   "uri": "/a,{b}",',
+        '   "ports": [',
+        "-    80",
+        "+    81",
+        "   ],",
+        '   "tags": []',
+        " }",
+    ]
 
 
 @pytest.mark.parametrize(
