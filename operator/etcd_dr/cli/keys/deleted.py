@@ -104,7 +104,7 @@ def _affected_ranges(result: DeletedKeys, key_range: KeyRange) -> dict[RangeDele
 def _narrow_range(key_range: KeyRange, keys: list[bytes]) -> KeyRange:
     if len(keys) == 1:
         return KeyRange(keys[0], is_single_key=True)
-    common = commonprefix(keys)  # noqa: RUF071 - keys are not paths
+    common = commonprefix(keys) or b""  # noqa: RUF071 - keys are not paths
     directory = common[: common.rfind(b"/") + 1]
     return KeyRange(directory if directory.strip(b"/") and directory in key_range else common)
 

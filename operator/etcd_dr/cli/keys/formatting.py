@@ -7,7 +7,7 @@ from datetime import datetime
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import OutputFormat, Page, document_chunks, draw, hint_block
-from etcd_dr.commands import KeySourceOptions
+from etcd_dr.commands import KEYS, KeySourceOptions
 from etcd_dr.documents.base import JsonDocument
 from etcd_dr.documents.key_inspection import KeySourceDocument
 from etcd_dr.domain.database import KeyVersion
@@ -45,7 +45,8 @@ def source_document(past: PastRange) -> KeySourceDocument:
 
 
 def keys_command(verb: str, key_range: KeyRange, source: KeySourceOptions, *flags: str) -> ShellCommand:
-    return ShellCommand(" ".join([f"etcd-dr keys {verb} {key_range.format_args()}{source.format_args()}", *flags]))
+    arguments = key_range.format_args() + source.format_args()
+    return ShellCommand(" ".join(["etcd-dr", KEYS.subcommands[verb].full_name, arguments, *flags]))
 
 
 def with_query(source: KeySourceOptions, query: PastQuery) -> KeySourceOptions:
