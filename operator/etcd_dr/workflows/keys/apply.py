@@ -93,15 +93,6 @@ class KeyApplyResult:
         """The number of keys that were not written because the restore stopped early."""
         return self.planned_count - sum(map(len, (self.written, self.conflicts, self.oversized, self.unconfirmed)))
 
-    @property
-    def revisions(self) -> tuple[range, ...]:
-        """The known revisions of the completed writes, as ascending runs of consecutive revisions."""
-        runs: list[range] = []
-        for revision in sorted(set(self.written.values()) - {0}):
-            start = runs.pop().start if runs and runs[-1].stop == revision else revision
-            runs.append(range(start, revision + 1))
-        return tuple(runs)
-
 
 def apply_plan(plan: KeyRestorePlan, client: KeyClient, limits: TransactionLimits, context: Context) -> KeyApplyResult:
     """Write the plan. An error or a cancellation is returned in the result, which the caller must check."""

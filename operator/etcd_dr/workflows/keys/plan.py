@@ -27,7 +27,7 @@ from etcd_dr.workflows.keys.table import KeyTable
 
 _Item = TypeVar("_Item")
 
-_WRITE_BYTES = 1 << 20
+_BLOCK_BYTES = 1 << 20
 
 
 class KeyRestoreSource(Protocol):
@@ -77,7 +77,7 @@ class KeyRestorePlan:
             self._actions.append(entry.action)
             self._offsets.append(self._offsets[-1] + len(record))
             buffer += record
-            if len(buffer) >= _WRITE_BYTES:
+            if len(buffer) >= _BLOCK_BYTES:
                 self._file.append(buffer)
                 buffer = bytearray()
         self._file.append(buffer)
@@ -96,11 +96,17 @@ class KeyRestorePlan:
 
     def entries(self, *actions: KeyAction) -> Iterator[PlannedKey]:
         """Yield the entries that have one of `actions`, or all entries if no action is specified."""
+        block = b""
+        block_start = 0
         for index, action in enumerate(self._actions):
             if actions and action not in actions:
                 continue
-            offset = self._offsets[index]
-            record = self._file.read_at(offset, self._offsets[index + 1] - offset)
+            start = self._offsets[index]
+            end = self._offsets[index + 1]
+            if end > block_start + len(block):
+                block_start = start
+                block = self._file.read_at(start, max(end - start, _BLOCK_BYTES))
+            record = block[start - block_start : end - block_start]
             key, wanted, current = marshal.loads(record)  # noqa: S302 - this process wrote the private file
             yield PlannedKey(key, action, wanted and KeyVersion(*wanted), current and KeyVersion(*current))
 

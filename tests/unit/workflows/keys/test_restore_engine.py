@@ -107,6 +107,12 @@ def test_restore_to_another_prefix_keeps_the_original(client: FakeKeyClient, mak
     assert client.values() == {b"/app/a": b"new", b"/copy/a": b"old"}
 
 
+def test_plan_returns_values_that_span_several_read_blocks(make_plan: MakePlan) -> None:
+    values = {b"/app/%d" % number: bytes([number]) * 300_000 * number for number in range(6)}
+
+    assert {entry.key: entry.write.value for entry in make_plan(values)} == values
+
+
 def test_rejects_pruning_from_an_incomplete_source(make_plan: MakePlan) -> None:
     with pytest.raises(UsageError):
         make_plan({}, is_complete=False)
