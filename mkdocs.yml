@@ -55,6 +55,7 @@ nav:
           - how-to/replace-a-member.md
           - how-to/restore-to-a-point-in-time.md
           - how-to/restore-objects.md
+          - how-to/restore-keys.md
           - how-to/resume-a-recovery.md
           - how-to/resolve-environment-differences.md
           - how-to/clean-up-after-a-recovery.md
