@@ -119,6 +119,7 @@ _GUIDES = {
     "recover abort": "how-to/resume-a-recovery",
     "recover": "how-to/recover-quorum",
     "objects": "how-to/restore-objects",
+    "keys": "how-to/restore-keys",
     "upgrade": "how-to/upgrade-etcd",
     "request": "how-to/use-custom-resources",
     "notify": "how-to/send-notifications",

@@ -28,7 +28,10 @@ from etcd_dr.workflows.keys.plan import KeyRestorePlan
 from etcd_dr.workflows.keys.restore import KeyRestorePorts, KeyRestoreReport, PlannedKeyRestore, run_key_restore
 from etcd_dr.workflows.keys.undo_save import SavedUndo
 
-_AFTER_KUBERNETES_ROLLBACK = "Start the API servers, then restart the controllers and kubelets to clear their caches."
+_AFTER_KUBERNETES_ROLLBACK = (
+    "Restart the controller managers, schedulers, operators and kubelets to clear their caches. Then start the API "
+    "servers."
+)
 
 
 @contextmanager
