@@ -119,12 +119,15 @@ class KeySources(DatabaseResolver):
     def _require_times(self, flag: str, key_range: KeyRange, *, alternative: str) -> None:
         if self._invocation.target().store is not None:
             return
-        command = "history" if key_range.is_single_key else "list --deleted"
+        if key_range.is_single_key:
+            command = f"etcd-dr keys history {key_range.format_args()}"
+        else:
+            command = f"etcd-dr keys list --deleted {key_range.format_args()}"
         raise UsageError(
             "etcd does not record when keys change, and no store with snapshots or a change log is configured",
             subject=flag,
             next_step=hint(
                 f"{alternative}, or specify a store with --store PLACE. List the revisions in etcd's own history:",
-                ShellCommand(f"etcd-dr keys {command} {key_range.format_args()}"),
+                ShellCommand(command),
             ),
         )
