@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import io
+import shlex
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,7 +20,14 @@ from etcd_dr.cli.process import Process
 from etcd_dr.commands import GlobalOptions, KeySourceOptions
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.ranges import KeyRange
-from etcd_dr.errors import KeyNotFound, RevisionAmbiguous, SnapshotDamaged, SnapshotNotFound, UsageError
+from etcd_dr.errors import (
+    KeyNotFound,
+    MemberUnreachable,
+    RevisionAmbiguous,
+    SnapshotDamaged,
+    SnapshotNotFound,
+    UsageError,
+)
 from etcd_dr.workflows.keys.range_sources import ClusterRange
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster, encoded, revision_of
@@ -273,3 +282,36 @@ def test_a_damaged_change_log_is_not_reported_as_an_empty_result(site: Site, rec
 
     with pytest.raises(SnapshotDamaged):
         site.sources().deleted(APP)
+
+
+def test_restore_does_not_select_an_older_deletion_if_etcds_history_is_unreadable(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.populate()
+    site.delete(b"/app/flag")
+    site.save_snapshot()
+    site.delete(b"/app/")
+    monkeypatch.setattr(ClusterRange, "changes", Mock(side_effect=MemberUnreachable("timed out")))
+    cli = CommandLine(site.directory, site.environment)
+
+    result = cli("keys", "restore", "--prefix", "/app/", "--before-deletion", "--yes", "--store", cli.store)
+
+    assert result.status == 69
+    assert "cannot determine the most recent deletion" in result.err
+    assert site.read(from_="now") == []
+
+
+def test_restore_ends_with_one_command_for_the_keys_that_it_does_not_include(site: Site) -> None:
+    keys = [b"/app/old/%d" % number for number in range(6)]
+    for key in keys:
+        site.put(key, b"1")
+    for key in keys:
+        site.delete(key)
+        site.put(key.replace(b"old", b"new"), b"created during the deletion")
+    cli = CommandLine(site.directory, site.environment)
+
+    result = cli("keys", "restore", "--prefix", "/app/", "--before-deletion", "--yes", "--quiet")
+    cli(*shlex.split(result.err.splitlines()[-1])[1:], "--yes")
+
+    assert "does not include 5 missing keys" in result.err
+    assert [version.key for version in site.read(KeyRange(b"/app/old/"))] == keys

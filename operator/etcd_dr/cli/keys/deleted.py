@@ -144,8 +144,7 @@ def _restore_hints(commands: Mapping[RangeDeletion, str]) -> Iterator[str | Shel
     largest = nlargest(_MAX_COMMANDS - 1, older, key=lambda deletion: deletion.missing_count)
     for deletion, command in commands.items():
         if deletion is newest or deletion in largest:
-            part = f"{deletion.missing_count} of " if deletion.missing_count < deletion.key_count else ""
-            yield f"To restore {part}the {deletion}, run:"
+            yield f"To restore {deletion.describe_missing()}, run:"
             yield ShellCommand(command)
     if omitted := len(older) - len(largest):
         yield f"For the commands that restore {format_count(omitted, 'other deletion')}, use -o json."

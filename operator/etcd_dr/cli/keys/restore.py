@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from heapq import nlargest
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.formatting import keys_command, with_query
@@ -13,11 +14,13 @@ from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.keys.writing import KeyWriter, open_key_writer
 from etcd_dr.commands import KeysRestoreCommand, KeyWriteOptions
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.keys.deletions import RangeDeletion, merge_deletions
 from etcd_dr.domain.keys.plan import RestoreMode, choose_destination
 from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo import describe_request
 from etcd_dr.domain.keys.undo_jobs import UndoJob
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import Cancelled, EtcdDrError, KeyNotFound, SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.keys.kubernetes_guard import check_kubernetes_range
@@ -43,6 +46,7 @@ def restore_keys(invocation: Invocation, options: KeysRestoreCommand) -> int:
     with open_key_writer(invocation, options.write) as writer, ExitStack() as stack:
         resumes = writer.undo_store.find_resumable(request, destination)
         past = stack.enter_context(_open_source(writer, options, key_range, resumes))
+        _require_newest_deletion(options, past)
         if not past.keys:
             raise KeyNotFound(
                 f"no matching keys in the source ({past.headline}), so nothing was changed",
@@ -63,7 +67,9 @@ def restore_keys(invocation: Invocation, options: KeysRestoreCommand) -> int:
         restore = PlannedKeyRestore(plan, past, request, resumes)
         writer.show_plan(restore)
         _warn_about_source(invocation, options, restore)
-        return writer.run(restore, repeat_command=_restore_command(options, past.pinned))
+        status = writer.run(restore, repeat_command=_restore_command(options, past.pinned))
+        _report_other_deletions(invocation, options, past)
+        return status
 
 
 def _requested_query(options: KeysRestoreCommand) -> PastQuery:
@@ -84,6 +90,17 @@ def _require_past_source(invocation: Invocation, options: KeysRestoreCommand) ->
         f"cannot determine which state to restore: {reason}",
         next_step=hint(_before_deletion_hint(options), "For another state, specify --at-revision N or --from FILE."),
     )
+
+
+def _require_newest_deletion(options: KeysRestoreCommand, past: PastRange) -> None:
+    if (error := past.newer_source_error) is not None:
+        error.message = f"cannot determine the most recent deletion, so nothing was changed: {error.message}"
+        error.next_step = hint(
+            error.next_step,
+            f"The readable sources show {past.deletion}, which may be an older deletion. To restore these keys, run:",
+            _restore_command(options, past.pinned),
+        )
+        raise error
 
 
 @contextmanager
@@ -126,22 +143,42 @@ def _warn_about_source(invocation: Invocation, options: KeysRestoreCommand, rest
         note = "note: the default source is a snapshot, which does not contain any later changes."
         invocation.note(invocation.hints.complete(hint(note, _before_deletion_hint(options))))
 
-    largest_first = sorted(past.other_deletions, key=lambda deletion: -deletion.missing_count)
-    create_only = options.replace(overwrite=False, prune=False)
-    for deletion in largest_first[:_MAX_OTHER_DELETIONS]:
-        advice = invocation.hints.complete(
-            hint(
-                f"{deletion}, {deletion.missing_count} still missing. To restore the missing keys, run:",
-                _restore_command(create_only, deletion.query),
-            )
-        )
-        if past.deletion is not None and deletion.missing_count > past.deletion.key_count:
-            invocation.warn(f"this plan does not cover a larger deletion: {advice}")
-        else:
-            invocation.note(f"note: this plan does not cover another deletion: {advice}")
-    if len(largest_first) > _MAX_OTHER_DELETIONS:
-        command = keys_command("list", past.key_range, options.source.replace(before_deletion=False), "--deleted")
-        invocation.note(invocation.hints.complete(hint("To list the remaining deletions, run:", command)))
+    largest = max(past.other_deletions, key=lambda deletion: deletion.missing_count, default=None)
+    if largest is None or past.deletion is None:
+        return
+    if largest.missing_count > past.deletion.key_count:
+        advice = hint("this plan does not cover a larger deletion.", _missing_keys_hint(options, largest))
+        invocation.warn(invocation.hints.complete(advice))
+    elif not (options.write.dry_run or options.write.yes):
+        invocation.note(f"note: this plan does not cover {_describe_other_deletions(past)}.")
+
+
+def _report_other_deletions(invocation: Invocation, options: KeysRestoreCommand, past: PastRange) -> None:
+    """End the output with the deleted keys that the restore does not include."""
+    list_command = keys_command("list", past.key_range, options.source.replace(before_deletion=False), "--deleted")
+    if past.unsearched_until:
+        note = f"note: deletions up to revision {past.unsearched_until} were not searched. To search the backups, run:"
+        invocation.note(invocation.hints.complete(hint(note, list_command)))
+    if not past.other_deletions:
+        return
+    merged = merge_deletions(past.other_deletions)
+    largest = nlargest(_MAX_OTHER_DELETIONS, merged, key=lambda deletion: deletion.missing_count)
+    parts = [f"this restore does not include {_describe_other_deletions(past)}."]
+    if len(past.other_deletions) > len(largest):
+        parts.append(hint("To list the keys, run:", list_command))
+    # The newest state comes first, because an older state can have outdated values of the same keys.
+    parts += (_missing_keys_hint(options, deletion) for deletion in merged if deletion in largest)
+    invocation.warn(invocation.hints.complete(hint(*parts)))
+
+
+def _describe_other_deletions(past: PastRange) -> str:
+    keys = format_count(sum(deletion.missing_count for deletion in past.other_deletions), "missing key")
+    return f"{keys} from {format_count(len(past.other_deletions), 'earlier deletion')}"
+
+
+def _missing_keys_hint(options: KeysRestoreCommand, deletion: RangeDeletion) -> str:
+    command = _restore_command(options.replace(overwrite=False, prune=False), deletion.query)
+    return hint(f"To restore {deletion.describe_missing()}, run:", command)
 
 
 def _before_deletion_hint(options: KeysRestoreCommand) -> str:

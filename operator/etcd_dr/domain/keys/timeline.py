@@ -1,8 +1,10 @@
 """Finds the deletions in a key range by joining periods of history from several sources, newest first.
 
-A request that deletes several keys is one deletion. Consecutive requests that each delete one key also form one
-deletion, unless a key was created between them or one of the deleted keys was written between them. The state just
-before a deletion therefore contains the last value of every key that it deleted. Keys with a lease are ignored.
+Consecutive delete requests form one deletion, unless a key was created between them or one of the deleted keys was
+written between them. The state just before a deletion therefore contains the last value of every key that it deleted.
+A request that deletes one key is not joined to a later request that deletes several. Keys with a lease are ignored.
+
+Only the last deletion of each key is kept, so memory use depends on the number of distinct keys.
 
 If revisions are missing between two periods, deletions are inferred by comparing the states on both sides of the gap.
 """
@@ -12,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from itertools import groupby
 from typing import NamedTuple, Self
 
 from etcd_dr.domain.database import KeyVersion
@@ -38,45 +39,93 @@ class ObservedChange(NamedTuple):
 RangeState = Mapping[bytes, ObservedChange]
 
 
-class KeyRemoval(NamedTuple):
-    """The deletion of one key. It can be grouped only with deletions after the revision `joins_after`."""
+@dataclass(slots=True, eq=False)
+class DeleteRequest:
+    """The keys in a range that were deleted at one revision.
 
-    last_write: ObservedChange
+    Attributes:
+        last_creation: The last earlier revision that created a key in the range.
+        last_write: The last revision that wrote one of the deleted keys.
+        key_count: The number of deleted keys that had no lease.
+        writes: The last write of each key that no later request deleted again.
+    """
+
     revision: int
-    at: datetime | None = None
-    joins_after: int = 0
+    at: datetime | None
+    last_creation: int
+    last_write: int = 0
+    key_count: int = 0
+    leased_count: int = 0
+    writes: list[ObservedChange] = field(default_factory=list)
 
     @property
-    def key(self) -> bytes:
-        return self.last_write.version.key
+    def is_bulk(self) -> bool:
+        return self.key_count + self.leased_count > 1
+
+    def count(self, version: KeyVersion) -> None:
+        if version.lease:
+            self.leased_count += 1
+        else:
+            self.key_count += 1
+            self.last_write = max(self.last_write, version.revision)
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryPeriod:
-    """The states of a range at the revisions `after` and `until`, and the deletions in between, oldest first."""
+    """The states of a range at the revisions `after` and `until`, and the delete requests in between, newest first.
+
+    `leased_deletions` maps each deleted key that had a lease to the revision of its last deletion.
+    """
 
     after: int
     until: int
     initial: RangeState
     final: RangeState
-    removals: Sequence[KeyRemoval]
+    requests: Sequence[DeleteRequest]
+    leased_deletions: Mapping[bytes, int]
 
     @classmethod
-    def replay(cls, initial: RangeState, changes: Iterable[ObservedChange], *, after: int, until: int) -> Self:
+    def replay(
+        cls,
+        initial: RangeState,
+        changes: Iterable[ObservedChange],
+        *,
+        after: int,
+        until: int,
+        ignored_revisions: Sequence[range] = (),
+    ) -> Self:
         """Apply `changes`, which are ordered oldest first, to the initial state."""
         state = dict(initial)
-        removals = []
+        deleted_by: dict[bytes, DeleteRequest] = {}
+        deleted_writes: dict[bytes, ObservedChange] = {}
+        leased_deletions = {}
         last_creation = _last_creation(initial)
+        request = None
+        is_ignored = False
         for change in changes:
             version = change.version
             if version.value is not None:
                 if version.key not in state and not version.lease:
                     last_creation = version.revision
+                    deleted_writes.pop(version.key, None)
                 state[version.key] = change
-            elif (last_write := state.pop(version.key, None)) is not None:
-                joins_after = max(last_creation, last_write.version.revision)
-                removals.append(KeyRemoval(last_write, version.revision, change.at, joins_after))
-        return cls(after, until, initial, state, removals)
+            elif (write := state.pop(version.key, None)) is not None:
+                if request is None or request.revision != version.revision:
+                    request = DeleteRequest(version.revision, change.at, last_creation)
+                    is_ignored = any(version.revision in ignored for ignored in ignored_revisions)
+                request.count(write.version)
+                key = write.version.key
+                if write.version.lease:
+                    leased_deletions[key] = version.revision
+                    continue
+                deleted_writes[key] = write
+                if not is_ignored:
+                    deleted_by[key] = request
+        for key, request in deleted_by.items():
+            if (write := deleted_writes.get(key) or state.get(key)) and not write.version.lease:
+                request.writes.append(write)
+        requests = sorted(set(deleted_by.values()), key=lambda request: -request.revision)
+        return cls(after, until, initial, state, requests, leased_deletions)
 
     def can_precede(self, newer: HistoryPeriod) -> bool:
         """Return False if the keys show that the periods are from different histories, as after a cluster restore."""
@@ -88,11 +137,10 @@ class HistoryPeriod:
                 return False
         return True
 
-    def removals_before(self, newer: HistoryPeriod) -> list[KeyRemoval]:
-        """Return the keys that were deleted in the gap between the periods, including those that were recreated."""
-        last_creation = _last_creation(self.final)
+    def deleted_before(self, newer: HistoryPeriod) -> list[ObservedChange]:
+        """Return the last write of each key that was deleted between the periods, even if it was recreated."""
         return [
-            KeyRemoval(write, newer.after, joins_after=max(last_creation, write.version.revision))
+            write
             for key, write in self.final.items()
             if key not in newer.initial or newer.initial[key].version.create_revision > self.until
         ]
@@ -113,13 +161,20 @@ def can_follow(later: KeyVersion, earlier: KeyVersion | None, *, revision: int) 
 
 @dataclass(slots=True)
 class RemovalGroup:
-    """The keys of one deletion, newest first. `period_index` identifies the period that has the state before it."""
+    """The requests of one deletion, newest first. Their `writes` contain only the keys that are still missing.
 
-    removals: list[KeyRemoval]
+    `period_index` identifies the period that has the state before the deletion. Only requests after the revision
+    `joins_after` can be added.
+    """
+
+    requests: list[DeleteRequest]
     first_revision: int
     period_index: int
-    joins_after: int
+    joins_after: int = 0
     is_exact: bool = True
+
+    def accepts(self, older: DeleteRequest) -> bool:
+        return older.revision > self.joins_after and (older.is_bulk or not self.requests[-1].is_bulk)
 
 
 @dataclass(slots=True)
@@ -128,69 +183,69 @@ class DeletionTimeline:
 
     ignored_revisions: Sequence[range] = ()
     groups: list[RemovalGroup] = field(default_factory=list)
-    existing_keys: frozenset[bytes] = frozenset()
     missing_leased_keys: dict[bytes, int] = field(default_factory=dict)
     """Maps each missing key that had a lease to the revision of its last deletion."""
+    _accounted_keys: set[bytes] = field(default_factory=set)
+    """The keys that exist or that belong to a newer deletion."""
     _oldest: HistoryPeriod | None = None
     _period_count: int = 0
 
     @property
     def has_newest_deletion(self) -> bool:
-        """Whether a deletion was found, and older periods cannot add keys to it."""
+        """Whether a deletion was found, and older periods do not need to be searched for its start."""
         if not self.groups or self._oldest is None:
             return False
-        return len(self.groups) > 1 or self.groups[0].joins_after >= self._oldest.after
+        newest = self.groups[0]
+        if len(newest.requests) == 1 and newest.requests[0].is_bulk:
+            return True  # Restoring a single `del --prefix` must not require a snapshot download.
+        return len(self.groups) > 1 or newest.joins_after >= self._oldest.after
 
     def add_older(self, period: HistoryPeriod) -> None:
         if self._oldest is None:
-            self.existing_keys = frozenset(period.final)
+            self._accounted_keys.update(period.final)
         elif period.until < self._oldest.after:
             self._add_gap(period, self._oldest)
-        for revision, removals in groupby(reversed(period.removals), key=lambda removal: removal.revision):
-            self._add_request(revision, list(removals))
+        for key, revision in period.leased_deletions.items():
+            self._add_leased(key, revision)
+        for request in period.requests:
+            self._add_request(request)
         self._oldest = period
         self._period_count += 1
 
     def _add_gap(self, older: HistoryPeriod, newer: HistoryPeriod) -> None:
-        removals = older.removals_before(newer)
+        request = DeleteRequest(newer.after, None, _last_creation(older.final))
+        for write in older.deleted_before(newer):
+            request.count(write.version)
+            if write.version.lease:
+                self._add_leased(write.version.key, newer.after)
+            else:
+                request.writes.append(write)
         if older.until + 1 == newer.after:
-            self._add_request(newer.after, removals)
+            if request.key_count and not any(newer.after in ignored for ignored in self.ignored_revisions):
+                self._add_request(request)
             return
         if self.groups:
             self.groups[-1].joins_after = self.groups[-1].first_revision  # A deletion never spans unknown changes.
-        if unleased := self._set_leased_aside(removals):
-            self.groups.append(RemovalGroup(unleased, older.until + 1, self._period_count, newer.after, is_exact=False))
+        if request.key_count:
+            self._keep_missing_keys(request)
+            self.groups.append(
+                RemovalGroup([request], older.until + 1, self._period_count, newer.after, is_exact=False)
+            )
 
-    def _add_request(self, revision: int, removals: Sequence[KeyRemoval]) -> None:
-        unleased = self._set_leased_aside(removals)
-        if not unleased or any(revision in ignored for ignored in self.ignored_revisions):
-            return
-        if len(removals) > 1:
-            self.groups.append(RemovalGroup(unleased, revision, self._period_count, joins_after=revision))
-        elif self.groups and revision > self.groups[-1].joins_after:
-            group = self.groups[-1]
-            group.removals += unleased
-            group.first_revision = revision
-            group.period_index = self._period_count
-            group.joins_after = max(group.joins_after, unleased[0].joins_after)
-        else:
-            self.groups.append(RemovalGroup(unleased, revision, self._period_count, unleased[0].joins_after))
+    def _add_request(self, request: DeleteRequest) -> None:
+        self._keep_missing_keys(request)
+        if not self.groups or not self.groups[-1].accepts(request):
+            self.groups.append(RemovalGroup([], request.revision, self._period_count))
+        group = self.groups[-1]
+        group.requests.append(request)
+        group.first_revision = request.revision
+        group.period_index = self._period_count
+        group.joins_after = max(group.joins_after, request.last_creation, request.last_write)
 
-    def _set_leased_aside(self, removals: Iterable[KeyRemoval]) -> list[KeyRemoval]:
-        unleased = []
-        for removal in removals:
-            if not removal.last_write.version.lease:
-                unleased.append(removal)
-            elif removal.key not in self.existing_keys:
-                self.missing_leased_keys.setdefault(removal.key, removal.revision)
-        return unleased
+    def _add_leased(self, key: bytes, revision: int) -> None:
+        if key not in self._accounted_keys:
+            self.missing_leased_keys.setdefault(key, revision)
 
-    def missing_by_group(self) -> list[tuple[RemovalGroup, list[KeyRemoval]]]:
-        """Return each group with its keys that are still missing. A key counts only toward its last deletion."""
-        accounted_for = set(self.existing_keys)
-        pairs = []
-        for group in self.groups:
-            missing = [removal for removal in group.removals if removal.key not in accounted_for]
-            accounted_for.update(removal.key for removal in missing)
-            pairs.append((group, missing))
-        return pairs
+    def _keep_missing_keys(self, request: DeleteRequest) -> None:
+        request.writes = [write for write in request.writes if write.version.key not in self._accounted_keys]
+        self._accounted_keys.update(write.version.key for write in request.writes)

@@ -9,6 +9,7 @@ from etcd_dr.domain.keys.deletions import RangeDeletion
 from etcd_dr.domain.keys.query import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.text import escape_unprintable, format_timestamp
+from etcd_dr.errors import EtcdDrError
 from etcd_dr.workflows.keys.table import KeyTable
 
 __all__ = ["PastQuery", "PastRange"]
@@ -24,6 +25,8 @@ class PastRange:
         pinned: Selects exactly this state again later. It contains no relative time and no `latest`.
         deletion: The deletion that `--before-deletion` selected.
         other_deletions: Earlier deletions with keys that are still missing, newest first.
+        unsearched_until: The store may have more deletions up to this revision, or 0 if all sources were searched.
+        newer_source_error: The error from an unreadable source that may contain a more recent deletion.
     """
 
     key_range: KeyRange
@@ -36,6 +39,8 @@ class PastRange:
     pinned: PastQuery = PastQuery()  # noqa: RUF009 - immutable
     deletion: RangeDeletion | None = None
     other_deletions: tuple[RangeDeletion, ...] = ()
+    unsearched_until: int = 0
+    newer_source_error: EtcdDrError | None = None
 
     @property
     def headline(self) -> str:

@@ -15,8 +15,10 @@ from etcd_dr.domain.keys.timeline import ObservedChange
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.ports.etcd import DatabaseHistory
+from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.ports.keys import KeyClient
 from etcd_dr.workflows.keys.databases import OpenDatabase
+from etcd_dr.workflows.keys.reversal import reverse_changes
 
 FIRST_REVISION = 1
 """The revision of a new cluster, which has no keys."""
@@ -45,7 +47,7 @@ class RangeSource(ABC):
         """Yield the keys that existed at a revision, in any order."""
 
     @abstractmethod
-    def changes(self, until: int, *, with_values: bool) -> Iterable[ObservedChange]:
+    def changes(self, until: int, scratch: ScratchSpace, *, with_values: bool) -> Iterable[ObservedChange]:
         """Return the changes up to a revision, oldest first. For a prefix, intermediate updates may be omitted."""
 
     def is_complete_at(self, revision: int) -> bool:  # noqa: ARG002 - used by subclasses
@@ -54,9 +56,8 @@ class RangeSource(ABC):
     def describe(self, until: int | None = None) -> str:
         return escape_unprintable(f"{self.name} ({format_revisions(self.after, until or self.until)})")
 
-    def _oldest_first(self, newest_first: Iterable[ObservedChange]) -> list[ObservedChange]:
-        """Reverse the changes. Intermediate updates are dropped, because a prefix can have millions of them."""
-        changes = []
+    def _skip_updates(self, newest_first: Iterable[ObservedChange]) -> Iterator[ObservedChange]:
+        """Omit the intermediate updates under a prefix, because there can be millions of them."""
         overwritten: set[bytes] = set()
         for change in newest_first:
             version = change.version
@@ -66,9 +67,7 @@ class RangeSource(ABC):
                 continue
             else:
                 overwritten.add(version.key)
-            changes.append(change)
-        changes.reverse()
-        return changes
+            yield change
 
 
 @dataclass(kw_only=True)
@@ -99,7 +98,7 @@ class ClusterRange(RangeSource):
     def state_at(self, revision: int) -> Iterator[KeyVersion]:
         return self.client.read_range(self.key_range, revision=revision)
 
-    def changes(self, until: int, *, with_values: bool) -> Iterator[ObservedChange]:
+    def changes(self, until: int, scratch: ScratchSpace, *, with_values: bool) -> Iterator[ObservedChange]:  # noqa: ARG002
         for version in self.client.read_changes(self.key_range, after=self.after, until=until):
             yield ObservedChange.of(version, with_values=with_values)
 
@@ -135,13 +134,14 @@ class DatabaseRange(RangeSource):
     def state_at(self, revision: int) -> Iterator[KeyVersion]:
         return self.load().range_at(self.key_range, revision)
 
-    def changes(self, until: int, *, with_values: bool) -> list[ObservedChange]:
+    def changes(self, until: int, scratch: ScratchSpace, *, with_values: bool) -> Iterator[ObservedChange]:
         after = self.after
-        return self._oldest_first(
+        newest_first = (
             ObservedChange.of(version, with_values=with_values)
             for version in self.load().changes()
             if after < version.revision <= until and version.key in self.key_range
         )
+        return reverse_changes(self._skip_updates(newest_first), scratch)
 
     def is_complete_at(self, revision: int) -> bool:
         return self.load().is_complete_at(revision)

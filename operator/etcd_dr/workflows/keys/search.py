@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from etcd_dr.domain.database import KeyVersion
@@ -53,6 +53,19 @@ class _SourcePeriod(NamedTuple):
     source: RangeSource
     period: HistoryPeriod
     changes: Sequence[ObservedChange]
+
+
+_PeriodReader = Callable[[RangeSource, int | None], _SourcePeriod]
+
+
+class _LastDeletion(NamedTuple):
+    """The most recent deletion and its source. `PastRange` describes the other fields."""
+
+    source: RangeSource
+    deletion: RangeDeletion
+    others: tuple[RangeDeletion, ...]
+    unsearched_until: int
+    newer_source_error: EtcdDrError | None
 
 
 @dataclass
@@ -145,35 +158,46 @@ class RangeSearch:
         """Return the state just before the most recent deletion. Raises KeyNotFound if none is found."""
 
         def read() -> PastRange:
-            source, deletion, others = self._find_last_deletion(ignored_revisions)
-            past = self._read_state(source, deletion.revision_before)
-            if not deletion.is_exact:
-                self._warn_of_inferred(past, deletion, ignored_revisions)
-            return replace(past, deletion=deletion, other_deletions=others)
+            last = self._find_last_deletion(ignored_revisions)
+            past = self._read_state(last.source, last.deletion.revision_before)
+            if not last.deletion.is_exact:
+                self._warn_of_inferred(past, last.deletion, ignored_revisions)
+            return replace(
+                past,
+                deletion=last.deletion,
+                other_deletions=last.others,
+                unsearched_until=last.unsearched_until,
+                newer_source_error=last.newer_source_error,
+            )
 
         return _retry_after_compaction(read)
 
-    def _find_last_deletion(
-        self, ignored_revisions: Sequence[range]
-    ) -> tuple[RangeSource, RangeDeletion, tuple[RangeDeletion, ...]]:
+    def _find_last_deletion(self, ignored_revisions: Sequence[range]) -> _LastDeletion:
         timeline = DeletionTimeline(ignored_revisions)
         sources = []
-        for source, period, _ in self._periods():
+        unsearched_until = 0
+        error = None
+        for source, period, _ in self._periods(ignored_revisions=ignored_revisions):
+            if not timeline.groups:
+                error = next(iter(self._failures.values()), None)
             sources.append(source)
             timeline.add_older(period)
             if timeline.has_newest_deletion:
+                if self.searches_store and self.open_store is not None and period.after > FIRST_REVISION:
+                    unsearched_until = period.after
                 break
         if not timeline.groups:
             self._raise_if_incomplete()
             raise self._no_deletion_error(leased_count=len(timeline.missing_leased_keys))
-        newest, *older = (_summarize(group, len(missing), sources) for group, missing in timeline.missing_by_group())
+        newest, *older = (_summarize(group, sources) for group in timeline.groups)
         is_likely_partial = newest.key_count > 1 or newest.revision_before == sources[-1].after
         if not timeline.has_newest_deletion and is_likely_partial:
             self.warn(
                 f"the available history starts at revision {sources[-1].after}. If the deletion started earlier, the "
                 "keys that it deleted first are not included."
             )
-        return sources[timeline.groups[0].period_index], newest, tuple(other for other in older if other.missing_count)
+        others = tuple(other for other in older if other.missing_count)
+        return _LastDeletion(sources[timeline.groups[0].period_index], newest, others, unsearched_until, error)
 
     def _warn_of_inferred(self, past: PastRange, deletion: RangeDeletion, ignored_revisions: Sequence[range]) -> None:
         self.warn(
@@ -205,23 +229,27 @@ class RangeSearch:
             timeline.add_older(period)
             if period.after <= floor:
                 break
-        groups = [(group, missing) for group, missing in timeline.missing_by_group() if missing]
         times = self._times_of(
-            (removal.revision, removal.key)
-            for group, _ in groups
-            for removal in group.removals
-            if removal.at is None and removal.revision > floor
+            (request.revision, request.writes[0].version.key)
+            for group in timeline.groups
+            for request in group.requests
+            if request.writes and request.at is None and request.revision > floor
         )
         keys: list[DeletedKey] = []
         deletions = []
-        for group, missing in groups:
-            deletion = _summarize(group, len(missing), sources)
+        for group in timeline.groups:
+            deletion = _summarize(group, sources)
             deletion = replace(deletion, at=deletion.at or times.get(deletion.first_revision))
-            for (version, size_bytes, _), revision, logged_at, _ in sorted(missing, key=lambda removal: removal.key):
-                at = logged_at or times.get(revision)
-                if revision > floor and (since is None or at is None or at >= since):
-                    keys.append(DeletedKey(version, size_bytes, revision, at, deletion))
-            if keys and keys[-1].deletion is deletion:
+            missing: list[DeletedKey] = []
+            for request in group.requests:
+                at = request.at or times.get(request.revision)
+                if request.revision > floor and (since is None or at is None or at >= since):
+                    missing += (
+                        DeletedKey(write.version, write.size_bytes, request.revision, at, deletion)
+                        for write in request.writes
+                    )
+            if missing:
+                keys += sorted(missing, key=lambda deleted: deleted.last_version.key)
                 deletions.append(deletion)
         if not keys:
             self._raise_if_incomplete()
@@ -246,7 +274,7 @@ class RangeSearch:
         revisions: list[int] = []
         newer = None
         for source, period, changes in self._periods(with_values=True):
-            if newer is not None and period.removals_before(newer):
+            if newer is not None and period.deleted_before(newer):
                 recreated = newer.initial.get(key)
                 latest = recreated.version.create_revision - 1 if recreated else newer.after
                 entries[latest] = KeyHistoryEntry(
@@ -269,10 +297,13 @@ class RangeSearch:
         )
         return KeyHistoryResult(key, timed, tuple(self._searched), tuple(self._gaps), is_truncated)
 
-    def _periods(self, *, with_values: bool = False) -> Iterator[_SourcePeriod]:
+    def _periods(
+        self, *, with_values: bool = False, ignored_revisions: Sequence[range] = ()
+    ) -> Iterator[_SourcePeriod]:
         """Yield at least one period. Periods are from one history, do not overlap, and are ordered newest first."""
         newer = None
-        if (primary := self._read_primary(with_values=with_values)) is not None:
+        read = partial(self._read_period, with_values=with_values, ignored_revisions=ignored_revisions)
+        if (primary := self._read_primary(read)) is not None:
             yield primary
             newer = primary.period
             if newer.after == FIRST_REVISION:
@@ -287,7 +318,7 @@ class RangeSearch:
             if snapshot_count > MAX_SEARCHED_SNAPSHOTS:
                 reason = f"the search stopped after {format_count(MAX_SEARCHED_SNAPSHOTS, 'snapshot')}"
                 break
-            if (older := self._read_older(source, newer, with_values=with_values)) is not None:
+            if (older := self._read_older(source, newer, read)) is not None:
                 yield older
                 newer = older.period
         if newer is None:
@@ -296,10 +327,10 @@ class RangeSearch:
         if newer.after > FIRST_REVISION:
             self._gaps.append(HistoryGap(reason, FIRST_REVISION + 1, newer.after))
 
-    def _read_primary(self, *, with_values: bool) -> _SourcePeriod | None:
+    def _read_primary(self, read: _PeriodReader) -> _SourcePeriod | None:
         if (open_primary := self.open_primary) is not None:
             with self._skip_if_unreadable("etcd"):
-                primary = _retry_after_compaction(lambda: self._read_period(open_primary(), with_values=with_values))
+                primary = _retry_after_compaction(lambda: read(open_primary(), None))
                 source = primary.source
                 self._searched.append(source.describe())
                 if not (source.is_complete_at(source.after) and source.is_complete_at(source.until)):
@@ -308,11 +339,11 @@ class RangeSearch:
         return None
 
     def _read_older(
-        self, source: RangeSource, newer: HistoryPeriod | None, *, with_values: bool
+        self, source: RangeSource, newer: HistoryPeriod | None, read: _PeriodReader
     ) -> _SourcePeriod | None:
         until = source.until if newer is None else min(source.until, newer.after)
         with self._skip_if_unreadable(source.name):
-            older = self._read_period(source, until, with_values=with_values)
+            older = read(source, until)
             if newer is not None and not older.period.can_precede(newer):
                 self._gaps.append(
                     HistoryGap(f"skipped {source.describe()}, which is from a different history of the cluster")
@@ -324,18 +355,23 @@ class RangeSearch:
             return older
         return None
 
-    def _read_period(self, source: RangeSource, until: int | None = None, *, with_values: bool) -> _SourcePeriod:
+    def _read_period(
+        self, source: RangeSource, until: int | None, *, with_values: bool, ignored_revisions: Sequence[range]
+    ) -> _SourcePeriod:
         self.context.raise_if_cancelled()
         until = until or source.until
         initial = {
             version.key: ObservedChange.of(version, with_values=with_values)
             for version in source.state_at(source.after)
         }
-        changes = source.changes(until, with_values=with_values) if until > source.after else ()
+        changes = source.changes(until, self.scratch, with_values=with_values) if until > source.after else ()
         kept: Sequence[ObservedChange] = ()
         if self.key_range.is_single_key:
             changes = kept = list(changes)
-        return _SourcePeriod(source, HistoryPeriod.replay(initial, changes, after=source.after, until=until), kept)
+        period = HistoryPeriod.replay(
+            initial, changes, after=source.after, until=until, ignored_revisions=ignored_revisions
+        )
+        return _SourcePeriod(source, period, kept)
 
     def _read_state(self, source: RangeSource, revision: int, versions: Sequence[KeyVersion] = ()) -> PastRange:
         keys = self.stack.enter_context(open_key_table(versions or source.state_at(revision), scratch=self.scratch))
@@ -411,14 +447,15 @@ def _retry_after_compaction(read: Callable[[], _Result]) -> _Result:
     return read()
 
 
-def _summarize(group: RemovalGroup, missing_count: int, sources: Sequence[RangeSource]) -> RangeDeletion:
+def _summarize(group: RemovalGroup, sources: Sequence[RangeSource]) -> RangeDeletion:
     source = sources[group.period_index]
     return RangeDeletion(
         first_revision=group.first_revision,
-        last_revision=group.removals[0].revision,
-        key_count=len(group.removals),
-        missing_count=missing_count,
-        at=group.removals[-1].at,
+        last_revision=group.requests[0].revision,
+        key_count=sum(request.key_count for request in group.requests),
+        missing_count=sum(len(request.writes) for request in group.requests),
+        last_write=max(request.last_write for request in group.requests),
+        at=group.requests[-1].at,
         is_exact=group.is_exact,
         source=source.name,
         from_argument=source.from_argument,

@@ -20,9 +20,11 @@ from etcd_dr.domain.snapshots.revision_bump import RevisionHistory, histories_wi
 from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.etcd import DatabaseHistory
+from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.keys.databases import open_stored
 from etcd_dr.workflows.keys.logged import LoggedKeys, parse_change
 from etcd_dr.workflows.keys.range_sources import DatabaseRange, RangeSource, cluster_id_of
+from etcd_dr.workflows.keys.reversal import reverse_changes
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +63,8 @@ class LoggedRange(RangeSource):
             if version.key not in changed:
                 yield version
 
-    def changes(self, until: int, *, with_values: bool) -> list[ObservedChange]:
-        return self._oldest_first(self._newest_first(until, with_values=with_values))
+    def changes(self, until: int, scratch: ScratchSpace, *, with_values: bool) -> Iterator[ObservedChange]:
+        return reverse_changes(self._skip_updates(self._newest_first(until, with_values=with_values)), scratch)
 
     def _newest_first(self, until: int, *, with_values: bool) -> Iterator[ObservedChange]:
         if until > self.after:

@@ -11,9 +11,13 @@ import pytest
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.scratch import MemoryScratch
+from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.deletions import merge_deletions
 from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.timeline import HistoryPeriod, ObservedChange
 from etcd_dr.errors import AccessDenied, KeyNotFound, SnapshotNotFound, StoreUnreachable
 from etcd_dr.workflows.keys.range_sources import ClusterRange
+from etcd_dr.workflows.keys.reversal import reverse_changes
 from etcd_dr.workflows.keys.search import RangeSearch
 from fakes.key_client import FakeKeyClient
 
@@ -173,3 +177,61 @@ def test_a_missing_permission_does_not_fall_back_to_the_store(search: RangeSearc
     with pytest.raises(AccessDenied):
         search.at_revision(2)
     search.open_store.assert_not_called()
+
+
+@pytest.mark.parametrize("batch_sizes", [(2, 3), (128, 128, 44), (128, 128, 1)])
+def test_consecutive_batches_are_one_deletion_without_the_single_key_before_them(
+    etcd: FakeKeyClient, search: RangeSearch, batch_sizes: tuple[int, ...]
+) -> None:
+    for batch, size in enumerate(batch_sizes):
+        for number in range(size):
+            etcd.put(b"/app/%d/%d" % (batch, number), b"1")
+    deliberate = etcd.delete(b"/app/a")
+    for batch in range(len(batch_sizes)):
+        etcd.delete_prefix(b"/app/%d/" % batch)
+        etcd.put(b"/app/c", b"updated meanwhile")
+
+    past = search.before_deletion()
+
+    assert (past.revision, past.deletion.key_count) == (deliberate, sum(batch_sizes))
+
+
+def test_deletions_are_merged_only_if_one_state_has_their_last_values(etcd: FakeKeyClient, search: RangeSearch) -> None:
+    first = etcd.delete(b"/app/a")
+    etcd.put(b"/app/created", b"1")
+    updated = etcd.put(b"/app/c", b"2")
+    etcd.delete(b"/app/b")
+    etcd.put(b"/app/new", b"1")
+    etcd.delete(b"/app/c")
+
+    merged = merge_deletions(search.deleted().deletions)
+
+    assert [(deletion.revision_before, deletion.missing_count) for deletion in merged] == [(updated, 2), (first - 1, 1)]
+
+
+def test_a_deletion_counts_as_missing_again_after_an_undo(etcd: FakeKeyClient, search: RangeSearch) -> None:
+    deleted = etcd.delete(b"/app/a")
+    etcd.put(b"/app/a", b"1")
+    undone = etcd.delete(b"/app/a")
+
+    deletion = search.before_deletion([range(undone, undone + 1)]).deletion
+
+    assert (deletion.first_revision, deletion.missing_count) == (deleted, 1)
+
+
+def test_a_period_keeps_only_the_last_deletion_of_each_key() -> None:
+    versions = (KeyVersion(b"/app/a", revision, None if revision % 2 else b"1") for revision in range(2, 100))
+
+    period = HistoryPeriod.replay({}, map(ObservedChange.of, versions), after=1, until=99)
+
+    assert [request.revision for request in period.requests] == [99]
+
+
+def test_reversal_preserves_changes_across_batches() -> None:
+    at = SystemClock().now()
+    changes = [
+        ObservedChange(KeyVersion(b"/app/\xff", revision, value, 2, 3, -4), 5, at if value else None)
+        for revision, value in enumerate([None, b"", b"value"] * 700)
+    ]
+
+    assert list(reverse_changes(iter(changes), MemoryScratch(limit_bytes=1 << 20))) == changes[::-1]
