@@ -36,6 +36,7 @@ class PlannedKeyRestore:
         request: Identifies the command, so that repeating the command resumes this run.
         resumes: The interrupted job that this run continues.
         undoes: The job that this run reverts.
+        query: The source options as the user specified them.
     """
 
     plan: KeyRestorePlan
@@ -43,6 +44,7 @@ class PlannedKeyRestore:
     request: str
     resumes: UndoJob | None = None
     undoes: UndoJob | None = None
+    query: PastQuery | None = None
 
 
 class UndoRecorder(Protocol):
