@@ -9,6 +9,7 @@ from pathlib import Path
 from etcd_dr.hints import hint_commands
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster, encoded
+from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
 from scenarios.command_line import CommandLine
 
 ROUTES = {"key": encoded(b"/apisix/routes/"), "range_end": encoded(b"/apisix/routes0")}
@@ -22,8 +23,13 @@ def test_alert_command_restores_the_keys_after_compaction_and_retention(
     config = operator_settings(
         cluster, tmp_path, retention={"keep_last": 1}, tripwire={"interval": "1s", "min_keys": 50}
     )
+    identity = tmp_path / "etcd-dr.key"
+    assert command("keygen", "--to", identity).status == 0
+    config["encryption"] = {"recipients": [command("keygen", "--public-of", identity).out.strip()]}
+    config["clusters"][0]["etcd"] |= {**LONG_ETCD_TIMEOUTS, "dial_timeout": "60s"}
+    config["clusters"][0]["health"] |= PATIENT
     puts = [{"key": encoded(b"/apisix/routes/%d" % number), "value": encoded(b"original")} for number in range(100)]
-    with cluster.gateway() as gateway:
+    with cluster.members[0].gateway(timeout_seconds=60) as gateway:
         gateway.call("/v3/kv/txn", {"success": [{"requestPut": put} for put in puts]})
         with OperatorUnderTest(tmp_path, config) as operator:
             operator.wait_for_metrics("keys{", 'restorable_points{cluster="prod",store="main"} 1.0')
@@ -32,7 +38,7 @@ def test_alert_command_restores_the_keys_after_compaction_and_retention(
             deleted = gateway.call("/v3/kv/deleterange", {**ROUTES, "prev_kv": True})["prev_kvs"]
             operator.wait_for_event("snapshot.pinned", times=2)  # The second pin has the prefix.
             assert operator.stop() == 0
-        findings = command("health", "-o", "json").document["findings"]
+        findings = command("health", "--identity", identity, "-o", "json").document["findings"]
         [alert] = [finding for finding in findings if finding["code"] == "data.mass_deletion"]
         assessment = command("recover", "assess")
 
@@ -46,6 +52,7 @@ def test_alert_command_restores_the_keys_after_compaction_and_retention(
         restored = gateway.call("/v3/kv/range", ROUTES).get("kvs", [])
 
     assert "mostly under /apisix/routes/" in alert["summary"]
-    assert "keys restore --prefix /apisix/routes/ --from" in assessment.out
+    assert "health --identity FILE" in assessment.out
+    assert not any(b"apisix" in path.read_bytes() for path in (tmp_path / "store").rglob("*.json"))
     assert result.status == 0, result.err
     assert {entry["key"]: entry["value"] for entry in restored} == {entry["key"]: entry["value"] for entry in deleted}

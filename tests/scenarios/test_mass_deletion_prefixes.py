@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterable
+from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,9 +16,15 @@ from etcd_dr.adapters.webhook_payloads import slack_body
 from etcd_dr.config.cluster import SnapshotSection, TripwireSection
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.keys.escaping import unescape_bytes
-from etcd_dr.domain.operator.notifications import ConditionChange, Notification, NotificationItem
+from etcd_dr.domain.operator.notifications import (
+    ConditionChange,
+    Notification,
+    NotificationItem,
+    ReceiverPreferences,
+    decide_notifications,
+)
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.errors import AccessDenied
+from etcd_dr.errors import AccessDenied, ObjectLocked, StoreError
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.snapshots.removal import unpin_snapshot
 from scenarios.operator_world import OperatorWorld
@@ -93,6 +102,7 @@ def restore_commands(finding: Finding) -> list[str]:
         (numbered(b"session:eu:"), "--prefix session:eu:"),
         (numbered(b"user"), "--prefix user"),
         (numbered(b"/registry/services/web/"), "--prefix /registry/services/web/"),
+        ([b"/team-%d/config" % number for number in range(100)], "--prefix /team-"),
         ([bytes([number, 1]) for number in range(100)], "--all"),
     ],
 )
@@ -219,7 +229,7 @@ def test_prefix_is_unknown_if_the_history_was_compacted_while_the_operator_was_d
     alert = etcd.alert()
 
     assert "under an unknown prefix" in alert.summary
-    assert restore_commands(alert) == [f"etcd-dr keys restore --all --from {pinned_id}"]
+    assert restore_commands(alert) == [f"etcd-dr keys restore --prefix PREFIX --from {pinned_id}"]
 
 
 @pytest.mark.parametrize("names_in_clear", [False, True])
@@ -235,7 +245,7 @@ def test_pin_of_an_encrypted_snapshot_has_key_names_only_if_allowed(etcd: Monito
     etcd.restart()
     [later_command] = restore_commands(etcd.alert())
 
-    selection = "--prefix /customers/eu/acme/" if names_in_clear else "--all"
+    selection = "--prefix /customers/eu/acme/" if names_in_clear else "--prefix PREFIX"
     assert "/customers/eu/acme/" in first_alert.summary
     assert (b"acme" in etcd.stored_pin()) is names_in_clear
     assert later_command.endswith(f"{selection} --from {etcd.newest_id} --at-revision {revision}")
@@ -277,3 +287,87 @@ def test_invalid_prefix_in_a_pin_does_not_hide_the_deletion(prefix: object, name
 
     assert drop.lost == 9
     assert (drop.key_loss.names if drop.key_loss else None) == names
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_routine_deletion_by_another_tenant_does_not_widen_the_prefix(etcd: MonitoredEtcd, is_compacted: bool) -> None:
+    etcd.put([*numbered(b"/tenants/a/"), b"/tenants/b/retired"])
+    etcd.run_scheduled_snapshot()
+    etcd.delete(numbered(b"/tenants/a/"))
+    etcd.delete([b"/tenants/b/retired"])
+    if is_compacted:
+        etcd.database.compact(etcd.database.revision)
+
+    alert = etcd.alert()
+
+    assert alert.evidence["prefixes"] == "/tenants/a/"
+    assert "1 other deleted key" in alert.next_step
+
+
+@pytest.mark.parametrize("error", [ObjectLocked("locked"), StoreError("access denied")])
+def test_alert_names_the_prefix_if_the_store_rejects_the_pin_update(
+    etcd: MonitoredEtcd, monkeypatch: pytest.MonkeyPatch, error: StoreError
+) -> None:
+    etcd.put(ROUTES)
+    etcd.run_scheduled_snapshot()
+    etcd.delete(ROUTES)
+    pin_key = etcd.layout.pin(etcd.catalog.newest.id)
+    put = etcd.store.put
+    pins = []
+
+    def put_pin_once(key: str, body: bytes, **options: bool) -> object:
+        if key == pin_key:
+            pins.append(body)
+            if len(pins) > 1:
+                raise error
+        return put(key, body, **options)
+
+    monkeypatch.setattr(etcd.store, "put", put_pin_once)
+
+    alerts = [etcd.alert(), etcd.alert()]
+
+    assert [alert.evidence["prefixes"] for alert in alerts] == ["/apisix/routes/"] * 2
+    assert len(pins) == 2
+
+
+def test_notification_is_sent_again_when_the_prefix_becomes_known(etcd: MonitoredEtcd) -> None:
+    etcd.put(ROUTES)
+    etcd.run_scheduled_snapshot()
+    etcd.delete(ROUTES)
+    named = etcd.alert()
+    unnamed = replace(named, evidence={})
+    preferences = ReceiverPreferences(settle=timedelta(0))
+    ledger = {}
+    sent_counts = []
+
+    for finding in (unnamed, named, named, unnamed):
+        decision = decide_notifications(ledger, [finding], now=etcd.clock.now(), preferences=preferences)
+        ledger = decision.ledger
+        sent_counts.append(len(decision.updates))
+
+    assert sent_counts == [1, 1, 0, 0]
+
+
+def test_small_decline_does_not_make_a_snapshot_search_its_history(etcd: MonitoredEtcd) -> None:
+    etcd.put([*ROUTES, *numbered(b"/other/", 900)])
+    etcd.run_scheduled_snapshot()
+    etcd.delete(ROUTES)
+
+    etcd.run_scheduled_snapshot()
+
+    assert etcd.scope.state.key_evidence.losses == ()
+
+
+@pytest.mark.parametrize("step", ["folder_of", "iter_all_versions"])
+def test_failed_analysis_loses_neither_the_snapshot_nor_the_alert(
+    etcd: MonitoredEtcd, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    etcd.put([*ROUTES, b"/other/key"])
+    pinned_id = etcd.run_scheduled_snapshot()
+    etcd.delete(ROUTES)
+    monkeypatch.setattr(f"etcd_dr.operator.key_loss.{step}", Mock(side_effect=MemoryError))
+
+    alert = etcd.alert()
+
+    assert "under an unknown prefix" in alert.summary
+    assert etcd.newest_id != pinned_id

@@ -45,13 +45,16 @@ class KeyLossFinder:
         if state.peak_keys is not None:
             revision = state.peak_keys.revision
             keys_before = state.peak_keys.keys
+            counted = state.peak_keys.counted
         elif newest is not None:
             revision = newest.summary.revision
             keys_before = newest.summary.live_keys
+            counted = newest.non_event_keys or keys_before
         else:
             return
         # A snapshot counts as taken after a drop if it lacks half of the lost keys.
-        if state.tripwire is None or 2 * (keys_before - self._key_count) < state.tripwire.min_keys:
+        lost_count = 2 * (keys_before - self._key_count)
+        if state.tripwire is None or not state.tripwire.is_mass_deletion(counted, counted - lost_count):
             return
 
         earlier_objects = state.objects.counts if state.objects is not None else None

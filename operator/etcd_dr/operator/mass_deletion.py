@@ -3,7 +3,7 @@
 - When the key count drops, the job pins the last good snapshot and takes a snapshot of the remaining data. It uses the
   new snapshot to find the most affected namespaces and key prefixes, and records them in the pin. Health checks in
   every process report the deletion based on that pin.
-- Pins are not encrypted. If the manifest omits key names, so does the pin, and only this process reports the prefixes.
+- If the manifest omits key names, the prefixes in the pin are encrypted. This process also keeps them in memory.
 - The job also runs before retention, so that retention does not delete the last good snapshot.
 - Each deletion is logged once. If pinning or taking the snapshot fails, that step is retried on every check until it
   succeeds.
@@ -39,7 +39,6 @@ from etcd_dr.errors import (
     EtcdError,
     Failure,
     MemberUnreachable,
-    ObjectLocked,
     SnapshotNotFound,
     StoreError,
 )
@@ -48,6 +47,7 @@ from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
 from etcd_dr.ports.operator import Term
 from etcd_dr.wiring.members import mass_deletion_thresholds
+from etcd_dr.workflows.snapshots.lost_prefixes import encrypt_prefixes
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
 
 _COOLDOWN = timedelta(minutes=15)  # report an ongoing deletion only once
@@ -181,7 +181,10 @@ class MassDeletionDetector:
                 return  # the running snapshot may predate the deletion, so retry on the next check
             try:
                 self._add_details_to_pin(drop, term)
-            except ObjectLocked as error:  # retrying cannot succeed, and the pin already protects the snapshot
+            except StoreError as error:
+                if error.retryable:
+                    raise
+                # The pin already protects the snapshot, and endless retries would hide the next deletion.
                 log_failure(
                     self._scope.context.events, "tripwire.pin_not_updated", error, level="warning", **self._scope.labels
                 )
@@ -200,9 +203,6 @@ class MassDeletionDetector:
         if objects is None or newest is None or objects.snapshot_id != str(newest.id):
             return
         loss = state.key_evidence.explain(drop.lost) if state.key_evidence is not None else None
-        scope.update(named_loss=loss)
-        if loss is not None and newest.summary.is_encrypted and not scope.target.snapshot.names_in_clear:
-            loss = loss.without_names()
         # Plain keys such as /service/db/members/a resemble the keys of namespaced objects.
         has_lost_objects = loss is None or loss.object_keys > 0
         namespaces = sanitize_namespaces(objects.most_affected_namespaces) if has_lost_objects else ()
@@ -214,6 +214,10 @@ class MassDeletionDetector:
                 if loss is None and not objects.is_kubernetes and has_only_plain_keys(snapshot):
                     continue
                 updated_drop = drop.replace(namespaces=namespaces, key_loss=loss)
+                scope.update(analyzed_drop=updated_drop)
+                if loss is not None and newest.summary.is_encrypted and not scope.target.snapshot.names_in_clear:
+                    encoder = scope.tools(term.cancellation).encoder
+                    updated_drop = updated_drop.replace(key_loss=encrypt_prefixes(loss, encoder))
                 # A pin replaces the pins in the other stores only if it is newer.
                 self._write_pin(snapshot, pin.replace(at=self._clock.now(), fall=updated_drop), term)
                 scope.read_combined_catalog()

@@ -11,6 +11,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from os.path import commonprefix
 from typing import NamedTuple
 
@@ -119,7 +120,6 @@ def find_loss_in_history(
         leased_keys=leased_count,
         other_keys=len(plain) - sum(entry.keys for entry in prefixes),
         object_keys=object_count,
-        has_kubernetes=bool(clusters),
     )
 
 
@@ -142,14 +142,13 @@ def find_loss_in_counts(
         groups.setdefault(top, []).append(folder)
         sizes[top] += count
     prefixes = tuple(
-        LostPrefix(prefix=_common_prefix(top, groups.get(top, ())), keys=sizes[top] if top else sizes.total())
+        _describe_folders(top, groups[top] if top else chain(*groups.values()), lost)
         for top in _select_groups(sizes, total=lost.total(), can_merge=not clusters)
     )
     return KeyLoss(
         prefixes=prefixes,
         other_keys=sizes.total() - sum(entry.keys for entry in prefixes),
         object_keys=object_count,
-        has_kubernetes=bool(clusters),
     )
 
 
@@ -177,8 +176,27 @@ def _select_groups(sizes: Counter[bytes], *, total: int, can_merge: bool) -> lis
 
 def _describe_group(top: bytes, deleted: Sequence[_LostKey]) -> LostPrefix:
     start = _find_start_revision(deleted)
-    keys = [entry.key for entry in deleted if entry.deleted_revision >= start]
-    return LostPrefix(prefix=_common_prefix(top, keys), keys=len(keys), revision=start - 1)
+    deleted = [entry for entry in deleted if entry.deleted_revision >= start]
+    main_prefix = _main_prefix(top, (entry.key for entry in deleted))
+    # Keys that were deleted in the same transaction belong together, even if only a few have another prefix.
+    revisions = {entry.deleted_revision for entry in deleted if entry.key.startswith(main_prefix)}
+    prefix = _common_prefix(top, [entry.key for entry in deleted if entry.deleted_revision in revisions])
+    key_count = sum(entry.key.startswith(prefix) for entry in deleted)
+    return LostPrefix(prefix=format_alert_prefix(prefix), keys=key_count, revision=start - 1)
+
+
+def _describe_folders(top: bytes, folders: Iterable[bytes], lost: Mapping[bytes, int]) -> LostPrefix:
+    counts = Counter({folder: lost[folder] for folder in folders})
+    prefix = _main_prefix(top, counts.elements())
+    key_count = sum(count for folder, count in counts.items() if folder.startswith(prefix))
+    return LostPrefix(prefix=format_alert_prefix(prefix), keys=key_count)
+
+
+def _main_prefix(top: bytes, keys: Iterable[bytes]) -> bytes:
+    """Return the prefix of nearly all keys, so that a few routine deletions nearby do not widen the restore."""
+    ordered = sorted(keys)
+    outlier_count = int(_NOTABLE_SHARE * len(ordered))
+    return _common_prefix(top, [ordered[outlier_count], ordered[-1 - outlier_count]])
 
 
 def _find_start_revision(deleted: Sequence[_LostKey]) -> int:
@@ -201,12 +219,10 @@ def _find_start_revision(deleted: Sequence[_LostKey]) -> int:
     return max(final_counts, key=final_counts.__getitem__)
 
 
-def _common_prefix(top: bytes, keys: Sequence[bytes]) -> str:
+def _common_prefix(top: bytes, keys: Sequence[bytes]) -> bytes:
     """Return the keys' common prefix without a partial last segment, which an ongoing deletion would outgrow."""
-    if not top:
-        return ""
     common = _shared_start(keys)
     for separator in _SEPARATORS:
-        if ends := [match.end() for match in separator.finditer(common, len(top) - 1)]:
-            return format_alert_prefix(common[: ends[-1]])
-    return format_alert_prefix(max(top, common.rstrip(b"0123456789"), key=len))
+        if ends := [match.end() for match in separator.finditer(common, max(0, len(top) - 1))]:
+            return common[: ends[-1]]
+    return max(top, common.rstrip(b"0123456789"), key=len)

@@ -266,7 +266,7 @@ def _evaluate_active(
     repeat = preferences.repeat
     if entry.reported_at is None:
         due_at = entry.since + preferences.settle
-    elif condition.severity.rank > entry.reported_severity.rank:
+    elif condition.severity.rank > entry.reported_severity.rank or _has_new_prefixes(previous, condition):
         due_at = now
     elif repeat is None:
         return _ConditionTransition(entry)
@@ -277,6 +277,12 @@ def _evaluate_active(
         return _ConditionTransition(entry, next_check_at=due_at)
     reported = replace(entry, reported_at=now, reported_severity=condition.severity)
     return _ConditionTransition(reported, change, now + repeat if repeat is not None else None)
+
+
+def _has_new_prefixes(previous: NotificationLedgerEntry | None, condition: Finding) -> bool:
+    """Return whether a mass deletion's prefixes just became known. Finding them can outlast the `settle` period."""
+    prefixes = condition.evidence.get("prefixes")
+    return previous is not None and bool(prefixes) and prefixes != previous.condition.evidence.get("prefixes")
 
 
 def _evaluate_cleared(

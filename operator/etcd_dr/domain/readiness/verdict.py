@@ -47,7 +47,6 @@ from etcd_dr.domain.snapshots.evaluation import (
 )
 from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
-from etcd_dr.domain.snapshots.key_loss import KeyLoss
 from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys, needed_keys, unavailable_next_recipients
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, recipients_of
 from etcd_dr.domain.snapshots.mass_deletion import (
@@ -56,6 +55,7 @@ from etcd_dr.domain.snapshots.mass_deletion import (
     drop_between_snapshots,
     find_unacknowledged_deletion,
 )
+from etcd_dr.domain.snapshots.pin import KeyCountDrop
 from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
@@ -102,7 +102,7 @@ class ReadinessFacts:
     - `differences` describes how the current nodes and credentials differ from those that the snapshot expects.
     - `quorum` is None if the members were not queried.
     - `mass_deletion` is None if mass-deletion detection is disabled.
-    - `named_loss` has the prefixes of the last mass deletion, if this process detected it.
+    - `analyzed_drop` has the prefixes of the last mass deletion, if this process detected it.
     - `policy` is None if the retention forecast, which is slow, should be skipped.
     - `changes` is None if there is no change log.
     - `node_access` is empty if the nodes are unknown. It is None in the operator, which does not run restores.
@@ -125,7 +125,7 @@ class ReadinessFacts:
     external_backups: ExternalBackupLedger | None = None
     changes: ChangeLogStatus | None = None
     settings: ReadinessSettings = ReadinessSettings()
-    named_loss: KeyLoss | None = None
+    analyzed_drop: KeyCountDrop | None = None
 
     @property
     def catalog_or_empty(self) -> Catalog:
@@ -328,7 +328,7 @@ def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     monitors the count and can distinguish a sudden deletion from a gradual decline, such as batch job cleanup.
     """
     deletion = find_unacknowledged_deletion(
-        facts.catalog_or_empty, hold=facts.settings.mass_deletion_hold, now=facts.now, named_loss=facts.named_loss
+        facts.catalog_or_empty, hold=facts.settings.mass_deletion_hold, now=facts.now, analyzed_drop=facts.analyzed_drop
     )
     if deletion is not None:
         yield _warning(

@@ -43,9 +43,11 @@ def restore_hint(deletion: MassDeletion) -> str:
 
 def _key_advice(deletion: MassDeletion, loss: KeyLoss) -> Iterator[str | ShellCommand]:
     if loss.has_hidden_names:
-        yield "The pin omits key names (see snapshot.names_in_clear). List the missing keys:"
+        yield "Key names are encrypted in the store. To show the prefix and its restore command, specify the identity:"
+        yield ShellCommand("etcd-dr health --identity FILE")
+        yield "If the prefix is still not shown, list the missing keys:"
         revision = min((entry.revision for entry in loss.prefixes if entry.revision), default=None)
-        yield from _search_advice(_format_source(deletion, revision), loss)
+        yield from _search_advice(_format_source(deletion, revision))
     elif loss.prefixes:
         yield "Restore the missing keys (shows a plan and asks for confirmation):"
         for entry in loss.prefixes:
@@ -53,7 +55,7 @@ def _key_advice(deletion: MassDeletion, loss: KeyLoss) -> Iterator[str | ShellCo
             yield ShellCommand(f"etcd-dr keys restore {_format_selection(entry.prefix)} {source}")
     elif loss.leased_keys <= loss.other_keys:
         yield "The affected prefix is unknown. List the missing keys:"
-        yield from _search_advice(_format_source(deletion), loss)
+        yield from _search_advice(_format_source(deletion))
         yield "Changes made between that snapshot and the deletion are not restored."
         return
 
@@ -69,14 +71,10 @@ def _key_advice(deletion: MassDeletion, loss: KeyLoss) -> Iterator[str | ShellCo
         yield ShellCommand(f"etcd-dr keys diff --all {_format_source(deletion)}")
 
 
-def _search_advice(source: str, loss: KeyLoss) -> Iterator[str | ShellCommand]:
+def _search_advice(source: str) -> Iterator[str | ShellCommand]:
     yield ShellCommand(f"etcd-dr keys diff --all {source}")
-    if loss.has_kubernetes:
-        yield "Then restore each affected prefix:"
-        yield ShellCommand(f"etcd-dr keys restore --prefix PREFIX {source}")
-    else:
-        yield "Then restore them. To restore only one prefix, replace --all with --prefix PREFIX:"
-        yield ShellCommand(f"etcd-dr keys restore --all {source}")
+    yield "Then restore each affected prefix:"
+    yield ShellCommand(f"etcd-dr keys restore --prefix PREFIX {source}")
 
 
 def _format_selection(prefix: str | None) -> str:

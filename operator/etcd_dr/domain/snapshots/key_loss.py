@@ -8,6 +8,7 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, Field, NonNegativeInt, PositiveInt
 
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.snapshots.manifest import StageFacts
 
 MAX_LOST_PREFIXES = 3
 _MAX_PREFIX_CHARACTERS = 120
@@ -64,8 +65,10 @@ class KeyLoss(StoredRecord):
     """The number of deleted keys that are not counted in any other field."""
     object_keys: NonNegativeInt = 0
     """The number of Kubernetes keys that were deleted in the same period, or 0 if there were only a few."""
-    has_kubernetes: bool = False
-    """Whether a Kubernetes cluster uses the same etcd."""
+    encrypted_names: str | None = None
+    """The names that `prefixes` omits, separated by newlines, encoded with `stages` and then with base64."""
+    stages: tuple[StageFacts, ...] = ()
+    """The compression and encryption of `encrypted_names`."""
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -213,9 +213,9 @@ def has_only_plain_keys(snapshot: Snapshot) -> bool:
 
 
 def find_unacknowledged_deletion(
-    catalog: Catalog, *, hold: timedelta, now: datetime, named_loss: KeyLoss | None = None
+    catalog: Catalog, *, hold: timedelta, now: datetime, analyzed_drop: KeyCountDrop | None = None
 ) -> MassDeletion | None:
-    """Return the latest mass deletion. `named_loss` provides the prefixes if its pin omits them."""
+    """Return the latest mass deletion. `analyzed_drop` provides the details that its pin hides or lacks."""
     pinned = [
         (snapshot.pin.fall, snapshot)
         for snapshot in catalog.snapshots
@@ -224,8 +224,8 @@ def find_unacknowledged_deletion(
     if not pinned:
         return None
     drop, snapshot = max(pinned, key=lambda entry: entry[0].at)
-    if named_loss is not None and named_loss.without_names() == drop.key_loss:
-        drop = drop.replace(key_loss=named_loss)
+    if analyzed_drop is not None and analyzed_drop.at == drop.at:
+        drop = analyzed_drop
     return describe_deletion(catalog, drop, snapshot)
 
 
