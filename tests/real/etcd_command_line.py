@@ -6,6 +6,7 @@ from pathlib import Path
 
 from fakes.until import settled
 from real.peers.local_cluster import LocalCluster
+from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
 from scenarios.command_line import CommandLine, Done
 
 
@@ -18,6 +19,14 @@ def etcdctl_environment(cluster: LocalCluster) -> dict[str, str]:
         "ETCDCTL_CERT": str(tls.certificate),
         "ETCDCTL_KEY": str(tls.key),
     }
+
+
+def long_timeout_environment(cluster: LocalCluster) -> dict[str, str]:
+    return etcdctl_environment(cluster) | LONG_ETCDCTL_TIMEOUTS
+
+
+def long_timeout_command_line(cluster: LocalCluster, directory: Path) -> CommandLine:
+    return CommandLine(directory, {**command_line(cluster, directory).environment, **LONG_ETCDCTL_TIMEOUTS})
 
 
 def command_line(cluster: LocalCluster, directory: Path) -> CommandLine:

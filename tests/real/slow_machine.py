@@ -13,5 +13,8 @@ PATIENT = {"timeout": "15s"}
 LONG_ETCD_TIMEOUTS = {"request_timeout": "60s"}
 """Settings for a cluster's `etcd` section. A snapshot fails if the machine stalls for longer than this timeout."""
 
+LONG_ETCDCTL_TIMEOUTS = {"ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
+"""Environment variables for a command without a configuration file."""
+
 LONG_STORE_TIMEOUTS = {"connect_timeout": "2m", "read_timeout": "2m", "call_timeout": "6m"}
 """Settings for a bucket. By default, a request is repeated after 10 s, which breaks tests that script the responses."""

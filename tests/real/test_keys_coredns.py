@@ -30,6 +30,7 @@ def test_coredns_serves_restored_records_without_a_restart(
         f"--cacert={tls.ca}",
         f"--cert={tls.certificate}",
         f"--key={tls.key}",
+        "--dial-timeout=60s",
         f"--command-timeout={LONG_ETCD_TIMEOUTS['request_timeout']}",
     )
     cli = CommandLine(tmp_path)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from real.etcd_command_line import command_line, etcdctl_environment
+from real.etcd_command_line import long_timeout_command_line, long_timeout_environment
 from real.peers.local_cluster import encoded
 from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
@@ -13,8 +13,8 @@ MEMBERS = 1
 
 
 def test_get_returns_the_same_fields_as_etcd(shared_cluster, tmp_path):
-    cli = CommandLine(tmp_path, etcdctl_environment(shared_cluster))
-    with shared_cluster.gateway() as etcd:
+    cli = CommandLine(tmp_path, long_timeout_environment(shared_cluster))
+    with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
         revision = etcd.put_through(b"/get/\xff", bytes(range(256)))
         etcd.put_through(b"/get/\xff", b"newer")
         [expected] = etcd.call_through("/v3/kv/range", {"key": encoded(b"/get/\xff"), "revision": revision})["kvs"]
@@ -25,15 +25,15 @@ def test_get_returns_the_same_fields_as_etcd(shared_cluster, tmp_path):
 
 
 def test_diff_does_not_compare_the_cluster_with_itself(shared_cluster, tmp_path):
-    result = CommandLine(tmp_path, etcdctl_environment(shared_cluster))("keys", "diff", "--all")
+    result = CommandLine(tmp_path, long_timeout_environment(shared_cluster))("keys", "diff", "--all")
 
     assert result.status == 64
     assert "--at-revision" in result.err
 
 
 def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster, tmp_path):
-    cli = command_line(shared_cluster, tmp_path)
-    with shared_cluster.gateway() as etcd:
+    cli = long_timeout_command_line(shared_cluster, tmp_path)
+    with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
         etcd.put_through(b"/app/it's \xff/1", b"one")
         revision = etcd.put_through(b"/app/it's \xff/2", b"two")
         etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/app/"), "range_end": encoded(b"/app0")})
@@ -49,8 +49,8 @@ def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster, tmp_p
 
 
 def test_before_deletion_skips_keys_that_a_restore_pruned(shared_cluster, tmp_path):
-    cli = command_line(shared_cluster, tmp_path)
-    with shared_cluster.gateway() as etcd:
+    cli = long_timeout_command_line(shared_cluster, tmp_path)
+    with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
         revision = etcd.put_through(b"/pruned/old", b"old")
         etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/pruned/old")})
         etcd.put_through(b"/pruned/new", b"new")
@@ -63,8 +63,8 @@ def test_before_deletion_skips_keys_that_a_restore_pruned(shared_cluster, tmp_pa
 
 
 def test_json_output_of_restore_and_undo_has_the_documented_keys(shared_cluster, tmp_path):
-    cli = command_line(shared_cluster, tmp_path)
-    with shared_cluster.gateway() as etcd:
+    cli = long_timeout_command_line(shared_cluster, tmp_path)
+    with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
         etcd.put_through(b"/json/1", b"old")
         etcd.call_through("/v3/kv/deleterange", {"key": encoded(b"/json/1")})
         etcd.put_through(b"/json/1", b"new")

@@ -17,7 +17,7 @@ import pytest
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import MemberUnreachable
 from fakes.signers import Person
-from real.etcd_command_line import assert_is_clear, command_line, etcdctl_environment
+from real.etcd_command_line import assert_is_clear, long_timeout_command_line, long_timeout_environment
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from scenarios.command_line import CommandLine, Done
@@ -75,12 +75,12 @@ def app(shared_cluster: LocalCluster) -> Application:
 
 @pytest.fixture
 def cli(shared_cluster: LocalCluster, tmp_path: Path) -> CommandLine:
-    return command_line(shared_cluster, tmp_path)
+    return long_timeout_command_line(shared_cluster, tmp_path)
 
 
 @pytest.fixture
 def cli_without_store(shared_cluster: LocalCluster, tmp_path: Path) -> CommandLine:
-    return CommandLine(tmp_path, etcdctl_environment(shared_cluster))
+    return CommandLine(tmp_path, long_timeout_environment(shared_cluster))
 
 
 def printed_commands(text: str, verb: str) -> list[list[str]]:
@@ -181,7 +181,7 @@ def test_warns_about_a_source_from_another_cluster(
     app.put(ORIGINAL)
     assert cli("snapshot", "save").status == 0
 
-    preview = cli(*app.restore, "--dry-run", "--quiet", environment=etcdctl_environment(fresh_cluster(size=1)))
+    preview = cli(*app.restore, "--dry-run", "--quiet", environment=long_timeout_environment(fresh_cluster(size=1)))
 
     assert preview.status == 0, preview.err
     assert "warning: the source is from etcd cluster" in preview.err
@@ -505,7 +505,9 @@ def test_adapts_to_low_server_limits_and_reports_a_key_that_cannot_fit(
     limited = fresh_cluster(size=1, flags=("--max-txn-ops=5", "--max-request-bytes=8192"))
     copy = Application(limited)
 
-    restored = command_line(limited, tmp_path)(*app.restore, "--from", snapshot, "--to-prefix", copy.prefix, "--yes")
+    restored = long_timeout_command_line(limited, tmp_path)(
+        *app.restore, "--from", snapshot, "--to-prefix", copy.prefix, "--yes"
+    )
 
     assert restored.status == 1, restored.err
     assert copy.read() == small
@@ -526,7 +528,7 @@ def test_requires_write_permission_only_for_the_prefix(
         stock_tools.change(cluster, "user", "add", f"{user}:password")
         stock_tools.change(cluster, "user", "grant-role", user, user)
     stock_tools.change(cluster, "auth", "enable")
-    cli = command_line(cluster, tmp_path)
+    cli = long_timeout_command_line(cluster, tmp_path)
     reader = {"ETCDCTL_USER": "read:password"}
     writer = {"ETCDCTL_USER": "readwrite:password"}
     restore = (*app.restore, "--before-deletion", "--overwrite", "--prune")
