@@ -207,7 +207,7 @@ def test_cancellation_interrupts_a_stalled_replay(shared_cluster: LocalCluster) 
         until = create_keys(client, b"/canceled", b"/unrelated", batch_size=1)
         changes = client.read_changes(KeyRange(b"/canceled"), after=0, until=until)
         next(changes)
-        proxy.stall_after(0)
+        proxy.stall()
         threading.Timer(0.1, cancellation.cancel, ["SIGINT"]).start()
 
         with pytest.raises(Cancelled):

@@ -57,6 +57,10 @@ class TcpProxy:
         for thread in self._threads:
             thread.join(5)
 
+    def stall(self) -> None:
+        """Stop forwarding immediately. In contrast, `stall_after(0)` forwards one more chunk."""
+        self._flows.clear()
+
     def stall_after(self, byte_count: int) -> None:
         """Once this many more bytes have gone to clients, keep every connection open and pass nothing on, either way."""
         with self._lock:
