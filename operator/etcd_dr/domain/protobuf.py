@@ -56,6 +56,11 @@ def iter_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes]]:
     return map(_NUMBER_AND_VALUE, _iter_fields_with_offsets(raw))
 
 
+def field_offsets(raw: bytes, number: int) -> Iterator[int]:
+    """Yield the offset at which each occurrence of a field starts."""
+    return (start for field_number, _, start, _ in _iter_fields_with_offsets(raw) if field_number == number)
+
+
 def _iter_fields_with_offsets(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, int, int]]:
     """Yield the number, value, start offset and end offset of each field. The offsets include the tag."""
     offset = 0

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import chain, islice, pairwise
 from queue import SimpleQueue
 
 import grpc
@@ -10,10 +12,27 @@ import grpc
 from etcd_dr.adapters.etcd.connection import MemberConnection, RpcDeadline
 from etcd_dr.adapters.etcd.failures import CHECK_HEALTH_HINT
 from etcd_dr.adapters.etcd.proto import rpc_pb2
+from etcd_dr.domain.protobuf import field_offsets
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, RevisionUnavailable
 
 # etcd can take minutes to scan a long history or to fragment a response. Keepalive pings detect a dead member sooner.
 _MIN_STALL_SECONDS = 300.0
+_EVENTS_PER_FRAGMENT = 5000
+
+
+def parse_in_fragments(raw: bytes) -> Iterator[rpc_pb2.WatchResponse]:
+    """Parse a response in parts, as if etcd had fragmented it. etcd serializes the events after all other fields.
+
+    One response can contain several deletions of an entire prefix, and is many times larger after it is parsed.
+    """
+    starts = list(islice(field_offsets(raw, rpc_pb2.WatchResponse.EVENTS_FIELD_NUMBER), 0, None, _EVENTS_PER_FRAGMENT))
+    if len(starts) <= 1:
+        yield rpc_pb2.WatchResponse.FromString(raw)
+        return
+    for start, end in pairwise([*starts, len(raw)]):
+        response = rpc_pb2.WatchResponse.FromString(raw[: starts[0]] + raw[start:end])
+        response.fragment |= end < len(raw)
+        yield response
 
 
 class PolledWatch:
@@ -32,6 +51,7 @@ class PolledWatch:
             raise member.explain(error, call="Watch", deadline=self._deadline) from error
         except ValueError as error:
             raise member.closed_error("Watch") from error
+        self._responses = chain.from_iterable(map(parse_in_fragments, self._call))
         self._reader = ThreadPoolExecutor(1, thread_name_prefix="watch")
         self._pending: Future[rpc_pb2.WatchResponse] | None = None
 
@@ -65,7 +85,7 @@ class PolledWatch:
 
     def _receive(self) -> rpc_pb2.WatchResponse:
         try:
-            response = rpc_pb2.WatchResponse.FromString(next(self._call))
+            response = next(self._responses)
         except grpc.RpcError as error:
             raise self._member.explain(error, call="Watch", deadline=self._deadline) from error
         except ValueError as error:
