@@ -32,6 +32,7 @@ from etcd_dr.workflows.keys.range_sources import ClusterRange
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster, encoded, revision_of
 from real.recording_rig import RecordingRig, restart_on
+from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
 from scenarios.command_line import CommandLine
 
 APP = KeyRange(b"/app/")
@@ -52,6 +53,7 @@ class Site:
             "ETCDCTL_CACERT": str(tls.ca),
             "ETCDCTL_CERT": str(tls.certificate),
             "ETCDCTL_KEY": str(tls.key),
+            **LONG_ETCDCTL_TIMEOUTS,
         }
 
     def call(self, path: str, **body: object) -> int:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 
-from etcd_dr.adapters.etcd.keys_changes import ChangeReplay
+from etcd_dr.adapters.etcd.keys_changes import WatchReplay
 from etcd_dr.adapters.etcd.keys_connection import ClusterConnection
 from etcd_dr.adapters.etcd.keys_errors import (
     explain_read_error,
@@ -62,7 +62,7 @@ class GrpcKeyClient:
             # etcd accepts a watch that starts at the compacted revision, but releases before 3.5.18 omit the deletions
             # at that revision (etcd-io/etcd#19249). The second check detects a compaction during the replay.
             self._check_revision(key_range, after)
-            yield from ChangeReplay(self._cluster, key_range, after, until).changes()
+            yield from WatchReplay(self._cluster, key_range, after, until).changes()
             self._check_revision(key_range, after)
 
     def commit(self, writes: Sequence[ConditionalWrite]) -> int | None:

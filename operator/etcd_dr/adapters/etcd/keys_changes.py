@@ -52,7 +52,7 @@ _NO_DELETIONS = rpc_pb2.WatchCreateRequest.NODELETE
 
 
 @dataclass
-class ChangeReplay:
+class WatchReplay:
     """A single-use replay that continues on another member without repeating or skipping a change.
 
     All changes up to revision `after` have been yielded, and so have the next `yielded_count` changes.

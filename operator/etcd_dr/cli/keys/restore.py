@@ -64,7 +64,7 @@ def restore_keys(invocation: Invocation, options: KeysRestoreCommand) -> int:
         plan = stack.enter_context(
             open_restore_plan(past, writer.client, mode, to_prefix, writer.toolset.scratch, writer.context)
         )
-        restore = PlannedKeyRestore(plan, past, request, resumes)
+        restore = PlannedKeyRestore(plan, past, request, resumes, query=query)
         writer.show_plan(restore)
         _warn_about_source(invocation, options, restore)
         status = writer.run(restore, repeat_command=_restore_command(options, past.pinned))
