@@ -14,7 +14,7 @@ from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo_jobs import UndoJob
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.keys.kubernetes_guard import check_kubernetes_range
+from etcd_dr.workflows.keys.kubernetes_guard import check_kubernetes_range, check_rollback_undo
 from etcd_dr.workflows.keys.restore import PlannedKeyRestore
 
 
@@ -35,6 +35,8 @@ def undo_restore(invocation: Invocation, options: KeysUndoCommand) -> int:
         writer.undo_store.open_plan(options.id, overwrite=overwrite, trust_unsigned=options.trust_unsigned) as undo,
     ):
         check_kubernetes_range(writer.client, undo.plan.destination, undo.past.keys, roll_back=roll_back, is_undo=True)
+        if roll_back and not options.overwrite:
+            check_rollback_undo(undo.plan, undo.past.revision, writer.client, writer.context)
         restore = PlannedKeyRestore(undo.plan, undo.past, undo.request, undo.resumes, undoes=undo.job)
         writer.show_plan(restore)
         if undo.job.undone_by is not None:

@@ -9,6 +9,7 @@ from datetime import timedelta
 from functools import cached_property
 
 from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.keys.plan_checks import check_quota, check_resumed_source, check_scope
 from etcd_dr.cli.keys.plan_output import describe_writes, plan_page
 from etcd_dr.cli.keys.restore_json import print_restore_document
 from etcd_dr.cli.keys.result_output import find_problems, result_page
@@ -22,12 +23,16 @@ from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.keys import KeyClient
+from etcd_dr.wiring.members import cluster_observer
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.keys.apply import TransactionLimits
+from etcd_dr.workflows.keys.kubernetes_guard import check_rollback_plan
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
 from etcd_dr.workflows.keys.restore import KeyRestorePorts, KeyRestoreReport, PlannedKeyRestore, run_key_restore
 from etcd_dr.workflows.keys.undo_save import SavedUndo
 
+_QUOTA_CHECK_MIN_BYTES = 1 << 20
+"""A smaller plan is comparable to one ordinary request, and is not delayed by querying every member."""
 _AFTER_KUBERNETES_ROLLBACK = (
     "Restart the controller managers, schedulers, operators and kubelets to clear their caches. Then start the API "
     "servers."
@@ -75,9 +80,10 @@ class KeyWriter:
     def run(self, restore: PlannedKeyRestore, *, repeat_command: ShellCommand) -> int:
         """Run the plan and return the exit status. `repeat_command` plans again from exactly the same source."""
         if self.options.dry_run:
-            self._finish_dry_run(restore)
+            self._finish_dry_run(restore, repeat_command)
             return 0
 
+        self._check_plan(restore, repeat_command)
         ports = KeyRestorePorts(
             self.client,
             self.undo_store,
@@ -110,8 +116,23 @@ class KeyWriter:
             draw(self.invocation.screen, hint_block(self._undo_hint(report.saved_undo), label=""))
         return 1 if problems else 0
 
-    def _finish_dry_run(self, restore: PlannedKeyRestore) -> None:
+    def _check_plan(self, restore: PlannedKeyRestore, repeat_command: ShellCommand) -> None:
+        if restore.undoes is None:
+            if self.options.roll_back_kubernetes:
+                check_rollback_plan(restore.plan)
+            self._warn(check_resumed_source(restore, self.client, repeat_command))
+            self._warn(check_scope(restore))
+        if restore.plan.write_bytes >= _QUOTA_CHECK_MIN_BYTES:
+            observation = cluster_observer(self.invocation.target(), self.context).observe(probe_peers=False)
+            self._warn(check_quota(restore.plan, observation))
+
+    def _warn(self, warnings: Iterator[str]) -> None:
+        for warning in warnings:
+            self.invocation.warn(self.invocation.hints.complete(warning))
+
+    def _finish_dry_run(self, restore: PlannedKeyRestore, repeat_command: ShellCommand) -> None:
         try:
+            self._check_plan(restore, repeat_command)
             self.undo_store.check(restore.plan)
         except Cancelled:
             raise

@@ -85,4 +85,10 @@ def choose_destination(source: KeyRange, to_prefix: bytes | None) -> KeyRange:
             subject="--to-prefix",
             next_step="Specify --prefix and --to-prefix so that neither starts with the other.",
         )
+    if not source.is_single_key and source.prefix.endswith(b"/") and to_prefix[-1:].isalnum():
+        raise UsageError(
+            f"the source ({source}) ends with a slash, but the destination ({destination}) does not",
+            subject="--to-prefix",
+            next_step="End --to-prefix with a slash, so that the copy is separate from other keys.",
+        )
     return destination

@@ -22,6 +22,8 @@ from etcd_dr.errors import AccessDenied, KubernetesKeysProtected, PrefixInUse, R
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.keys import KeyClient
+from etcd_dr.workflows.keys.later_changes import find_unreverted_key
+from etcd_dr.workflows.keys.plan import KeyRestorePlan
 
 MIN_QUIET_PERIOD = timedelta(seconds=15)
 """An idle kube-apiserver writes only every 10 seconds, so a shorter period could miss a running server."""
@@ -84,6 +86,36 @@ def check_kubernetes_range(
         )
 
 
+def check_rollback_plan(plan: KeyRestorePlan) -> None:
+    """Reject the rollback of a cluster with the prefix `/` if it would also change the keys of other applications."""
+    if plan.destination.prefix != b"/":
+        return
+    for entry in plan.writes():
+        if find_kubernetes_content(filter(None, (entry.wanted, entry.current))).example_key is None:
+            raise KubernetesKeysProtected(
+                "cannot roll back the Kubernetes cluster, because that would also change other data, such as "
+                f"{escape_bytes(entry.key)}",
+                subject=str(plan.destination),
+                next_step=_objects_hint([plan.destination.prefix]),
+            )
+
+
+def check_rollback_undo(plan: KeyRestorePlan, revision: int, client: KeyClient, context: Context) -> None:
+    """Reject the undo of a rollback if it would not return the entire cluster to `revision`."""
+    if plan.write_count and (key := find_unreverted_key(plan, revision, client, context)) is not None:
+        selection = f"{plan.destination.format_args()} --at-revision {revision}"
+        raise KubernetesKeysProtected(
+            f"cannot undo the rollback, because other objects have changed since then, such as {escape_bytes(key)}",
+            subject=str(plan.destination),
+            next_step=hint(
+                "To return the entire cluster to its state before the rollback, stop its API servers and run:",
+                ShellCommand(f"etcd-dr keys restore {selection} --roll-back-kubernetes"),
+                "If that revision is no longer available, repeat the undo with --overwrite. The cluster will then "
+                "contain objects from both states.",
+            ),
+        )
+
+
 def _find_enclosing_cluster(client: KeyClient, key_range: KeyRange) -> frozenset[bytes]:
     """Return the prefix of the innermost cluster that contains the range, or an empty set if none is readable.
 
@@ -133,6 +165,8 @@ def _protected_error(
             f"To roll back an entire Kubernetes cluster, stop its API servers and use --roll-back-kubernetes with "
             f"{_format_prefix_choices(clusters)}. This discards all later changes to that cluster.",
         )
+        if not any(destination.prefix.startswith(cluster) for cluster in clusters):
+            next_step = hint("To restore another application's keys, select only its prefix with --prefix.", next_step)
     return KubernetesKeysProtected(
         f"cannot restore these keys directly, because they {reason}", subject=str(destination), next_step=next_step
     )

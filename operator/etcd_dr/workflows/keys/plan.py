@@ -44,7 +44,8 @@ class KeyRestoreSource(Protocol):
 class KeyRestorePlan:
     """The action for each key of a restore, in key order. Keys and values are held in a scratch file.
 
-    `revision` is the cluster's revision just before the destination was read.
+    `revision` is the cluster's revision just before the destination was read. `write_bytes` is the total size of the
+    keys and values that the plan creates or overwrites.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class KeyRestorePlan:
         self.cluster_id = status.cluster_id
         self.revision = status.revision
         self.mode = mode
+        self.write_bytes = 0
         self._file = file
         self._actions: list[KeyAction] = []
         self._offsets = array("q", [0])
@@ -73,6 +75,8 @@ class KeyRestorePlan:
             if entry.key <= previous_key or entry.key not in self.destination:
                 raise ValueError("the keys of a plan must be sorted, unique and inside its destination")
             previous_key = entry.key
+            if entry.wanted and entry.action in WRITE_ACTIONS:
+                self.write_bytes += len(entry.key) + len(entry.wanted.value or b"")
             record = marshal.dumps((entry.key, _to_fields(entry.wanted), _to_fields(entry.current)))
             self._actions.append(entry.action)
             self._offsets.append(self._offsets[-1] + len(record))

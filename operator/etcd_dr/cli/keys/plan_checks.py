@@ -1,0 +1,113 @@
+"""Checks a plan for effects that the user probably does not intend, and raises an error or yields warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from etcd_dr.domain.cluster import NEARLY_FULL_RATIO
+from etcd_dr.domain.health.report import quota_bytes
+from etcd_dr.domain.keys.escaping import escape_bytes
+from etcd_dr.domain.keys.plan import KeyAction
+from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.members.observation import Observation
+from etcd_dr.domain.text import format_count, format_size
+from etcd_dr.errors import EtcdError, UsageError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.keys import KeyClient
+from etcd_dr.workflows.keys.later_changes import has_new_deletions
+from etcd_dr.workflows.keys.plan import KeyRestorePlan
+from etcd_dr.workflows.keys.restore import PlannedKeyRestore
+
+_STORAGE_OVERHEAD_FACTOR = 2
+"""An estimate that allows for etcd's metadata and for partly filled database pages."""
+
+
+def check_scope(restore: PlannedKeyRestore) -> Iterator[str]:
+    """Warn if the plan changes more than the command suggests."""
+    plan = restore.plan
+    past = restore.past
+    if (sibling := _find_sibling_key(plan)) is not None:
+        yield (
+            f"{plan.destination} also matches keys such as {escape_bytes(sibling)}, which this plan changes. To "
+            "exclude these keys, end the prefix with a slash."
+        )
+    if not plan.is_destructive:
+        return
+    if plan.destination != past.key_range:
+        yield f"the destination ({plan.destination}) already contains data, which this plan overwrites or deletes."
+    if restore.query is not None and restore.query.at is not None and past.pinned.from_ is not None:
+        yield (
+            f"the source is {past.headline}. This plan also discards any changes between that snapshot and the time "
+            "in --at. To select an exact state, use --at-revision or --before-deletion."
+        )
+
+
+def _find_sibling_key(plan: KeyRestorePlan) -> bytes | None:
+    """Return a written key such as /apple/a if the prefix is /app and keys exist under /app/."""
+    prefix = plan.destination.prefix
+    folder = KeyRange(prefix + b"/")
+    if not prefix or prefix.endswith(b"/") or not any(entry.key in folder for entry in plan):
+        return None
+    return next((entry.key for entry in plan.writes() if entry.key != prefix and entry.key not in folder), None)
+
+
+def check_resumed_source(restore: PlannedKeyRestore, client: KeyClient, repeat_command: ShellCommand) -> Iterator[str]:
+    """Check that the command continues an interrupted restore, and is not the response to a new accident."""
+    job = restore.resumes
+    plan = restore.plan
+    if job is None or restore.query == job.pinned:
+        return
+    was_deleted = has_new_deletions(plan, job, client)
+    newer_state_hint = hint(
+        "To restore a newer state, specify its revision with --at-revision. List the deletions:",
+        ShellCommand(f"etcd-dr keys list {plan.destination.format_args()} --deleted"),
+    )
+    if was_deleted:
+        raise UsageError(
+            f"cannot determine which state to restore: more keys were deleted after restore {job.id} was interrupted",
+            next_step=hint(
+                "No key was changed.", newer_state_hint, "To use the interrupted run's source, run:", repeat_command
+            ),
+        )
+    replaced = (entry.current for entry in plan.entries(KeyAction.OVERWRITE, KeyAction.DELETE) if entry.current)
+    if count := sum(version.revision > job.runs[-1].record.revision for version in replaced):
+        yield (
+            f"this plan uses the source of an interrupted run, and discards later writes to {format_count(count, 'key')}."
+            " To restore a newer state, specify another source."
+        )
+    if was_deleted is None:
+        warning = "cannot check for deletions since the interrupted run, because etcd's history was compacted."
+        yield hint(warning, newer_state_hint)
+
+
+def check_quota(plan: KeyRestorePlan, observation: Observation) -> Iterator[str]:
+    """Reject a plan that cannot fit. Overwritten and deleted values use space until the next compaction."""
+    capacities = []
+    for endpoint in observation.endpoints:
+        status = endpoint.latest_status
+        quota = quota_bytes(endpoint)
+        if status is not None and quota is not None:
+            capacities.append((quota - (status.db_in_use_bytes or status.db_size_bytes), quota))
+    size = f"this plan writes {format_size(plan.write_bytes)}"
+    risk = "If the database reaches its quota, etcd raises the NOSPACE alarm and rejects writes from all clients."
+    if not capacities:
+        yield f"{size}, and etcd's free space cannot be determined. {risk}"
+        return
+    limited = [(free_bytes, quota) for free_bytes, quota in capacities if quota > 0]  # A negative quota is disabled.
+    if not limited:
+        return
+    free_bytes, quota = min(limited)
+    shortage = f"{size}, but only {format_size(max(free_bytes, 0))} of etcd's {format_size(quota)} quota is free"
+    if plan.write_bytes > free_bytes:
+        raise EtcdError(
+            f"cannot write the keys: {shortage}",
+            next_step=hint(
+                f"No key was changed. {risk}",
+                "Increase etcd's --quota-backend-bytes, or compact its history. Compaction discards old values, so "
+                "save a snapshot first:",
+                ShellCommand("etcd-dr snapshot save"),
+            ),
+            context={"reason": "no-space"},
+        )
+    if plan.write_bytes * _STORAGE_OVERHEAD_FACTOR > free_bytes - quota * (1 - NEARLY_FULL_RATIO):
+        yield f"{shortage}, and etcd needs additional space for each key. {risk}"
