@@ -57,6 +57,7 @@ Output is formatted in batches because the complete text can be larger than the 
 _CELL_CACHE_SIZE = 64  # Most cells repeat the cell in the previous row.
 _PREFERRED_COLUMN_WIDTH = 16
 _MIN_COLUMN_WIDTH = 10
+_MAX_PADDED_WIDTH = 256  # Without a limit, one very long etcd key would multiply the size of every row.
 _WORD = re.compile(r"\S+")
 _WORD_OR_CODE = re.compile(r"(?:`[^`]*`|\S)+")
 _LINE_PREFIX = re.compile(r" *(?:[-*] |\d+\. +)?")
@@ -397,7 +398,7 @@ def _table_lines(table: Table, max_width: int) -> Iterator[list[StyledText]]:
         for index in range(max(map(len, cells))):
             words: list[StyledText] = []
             for cell, width in zip(cells, widths, strict=True):
-                words += cell[index] if index < len(cell) else [(" " * (width + _COLUMN_GAP), "")]
+                words += cell[index] if index < len(cell) else padded(("", ""), width, False)[0]
             yield words
 
 
@@ -405,7 +406,7 @@ def _pad_cell(cell: StyledText, width: int, is_right: bool) -> list[tuple[Styled
     text, style = cell
     lines: list[tuple[StyledText, ...]] = []
     for piece in wrap_text(text, width):
-        padding = " " * (width - _display_width(piece))
+        padding = " " * (min(width, _MAX_PADDED_WIDTH) - _display_width(piece))
         before = padding if is_right else ""
         after = ("" if is_right else padding) + " " * _COLUMN_GAP
         if style:

@@ -12,11 +12,16 @@ from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.commands import KeySourceOptions
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.text import escape_unprintable, format_count
-from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, KeyNotFound
+from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, IdentityMissing, KeyNotFound, SnapshotNotFound, StoreError
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.keys.past import PastRange
+
+_READ_WITHOUT_SNAPSHOT = (
+    "By default, this command reads the latest verified snapshot. To read from the running cluster instead, add "
+    "--from now, --before-deletion or --at-revision N."
+)
 
 
 def read_past(invocation: Invocation, key_range: KeyRange, source: KeySourceOptions) -> PastRange:
@@ -25,6 +30,10 @@ def read_past(invocation: Invocation, key_range: KeyRange, source: KeySourceOpti
         past = _open_past(invocation, key_range, source)
     except KeyNotFound as error:
         error.next_step = prefix_hint(invocation, key_range, source) or error.next_step
+        raise
+    except (IdentityMissing, SnapshotNotFound, StoreError) as error:
+        if not source.format_args():
+            error.next_step = hint(_READ_WITHOUT_SNAPSHOT, error.next_step)
         raise
     if past.deletion is not None:
         invocation.note(f"Most recent deletion: {past.deletion}.")

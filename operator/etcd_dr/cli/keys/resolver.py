@@ -91,6 +91,10 @@ class DatabaseResolver:
         at: str | None,
         trusted: Sequence[str] | None,
     ) -> None:
+        if from_ == "":
+            raise UsageError(
+                "the value is empty", subject="--from", next_step="If you used a shell variable, check that it is set."
+            )
         self._invocation = invocation
         self._context = context
         self._trusted = list(trusted or ())

@@ -118,6 +118,13 @@ def test_the_grant_command_quotes_the_range(key_range: KeyRange, arguments: str)
     assert hint_commands(error.next_step) == [f"etcdctl role grant-permission ROLE readwrite {arguments}"]
 
 
+def test_permission_error_explains_how_to_log_in() -> None:
+    """With --statefulset, the user can come from a discovered client certificate."""
+    error = permission_error(EtcdError("denied"), KeyRange(b"/app/"), "read")
+
+    assert "--user NAME --password-file FILE" in error.next_step
+
+
 def test_talos_requires_etcd_endpoints() -> None:
     toolset = ConfiguredToolset(SimpleNamespace(etcd=None, talos=object()), fake_context())
 

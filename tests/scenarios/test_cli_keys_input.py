@@ -1,0 +1,49 @@
+"""The `keys` commands with unusual input, and the search for their manual page."""
+
+from __future__ import annotations
+
+import pytest
+
+from fakes.bolt_file import BoltFile, Shape
+from fakes.etcd_history import EtcdHistory
+from scenarios.command_line import CommandLine
+
+
+@pytest.fixture
+def cli(tmp_path) -> CommandLine:
+    return CommandLine(tmp_path)
+
+
+def test_other_rows_are_not_padded_to_a_very_long_key(cli, tmp_path):
+    long_key = "/long/" + "x" * 20_000
+    history = EtcdHistory()
+    history.transact([(long_key.encode(), b""), (b"/short", b"")])
+    snapshot = tmp_path / "etcd.db"
+    snapshot.write_bytes(BoltFile(history.buckets(), Shape(page_size=4096)).sealed())
+
+    result = cli("keys", "list", "--all", "--from", snapshot)
+
+    long_row, short_row = result.out.splitlines()[-2:]
+    assert long_row.split()[0] == long_key
+    assert len(short_row) < 300
+
+
+def test_empty_source_does_not_select_the_default_source(cli):
+    result = cli("keys", "list", "--all", "--from", "", "--store", cli.store, "-o", "json")
+
+    assert (result.status, result.error["subject"]) == (64, "--from")
+
+
+@pytest.mark.parametrize(("flags", "is_suggested"), [((), True), (("--from", "latest"), False)])
+def test_running_cluster_is_suggested_only_if_the_default_source_fails(cli, flags, is_suggested):
+    result = cli("keys", "get", "/app/config", "--store", cli.store, *flags)
+
+    assert result.status == 66
+    assert ("--from now" in result.err) is is_suggested
+
+
+@pytest.mark.parametrize("query", ["restore keys", "undelete keys", "etcdctl del", "accidentally deleted prefix"])
+def test_manual_search_finds_the_how_to_page(cli, query):
+    result = cli("docs", *query.split())
+
+    assert "Restore deleted or changed keys" in "".join(result.out.splitlines()[:3])
