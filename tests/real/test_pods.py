@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shlex
 import signal
 import sys
 from collections.abc import Callable, Iterator
@@ -29,6 +30,7 @@ from real.kubeadm.machines import CommandFailed, wait_for
 from real.kubeadm.pods import KEEPER_IMAGE, EtcdSet
 from real.kubeadm.store import WeedBeside
 from real.recovery_parts import DYING
+from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
 from real.store_settings import system_context
 from rows import bend, rows
 from tools.image_archive import build_from_checkout
@@ -480,3 +482,24 @@ def test_set_is_restored_from_the_url_of_a_copy_without_a_configuration(pods_set
         assert result.returncode == 0, result.stderr
         story.client.pauses = False
         story.is_whole()
+
+
+def test_deleted_prefix_is_restored_and_the_printed_command_reverts_it(pods_set):
+    etcd = pods_set(size=1)
+    etcd.etcdctl("etcd-0", "put", "/routes/1", "upstream")
+    etcd.etcdctl("etcd-0", "del", "--prefix", "/routes/")
+    etcd.config.unlink()
+    timeouts = [f"{name}={value}" for name, value in LONG_ETCDCTL_TIMEOUTS.items()]
+    program = ["env", "-u", "ETCD_DR_CONFIG", *timeouts, f"{sys.prefix}/bin/etcd-dr"]
+    flags = ["--statefulset", f"{etcd.namespace}/etcd", "--store", "./store", "--no-encryption", "--yes"]
+
+    restore = etcd.run("keys", "restore", "--prefix", "/routes/", "--before-deletion", *flags, program=program)
+
+    assert restore.returncode == 0, restore.stderr
+    assert etcd.kubectl("exec", "etcd-0", "--", "etcdctl", "get", "/routes/1").split() == ["/routes/1", "upstream"]
+
+    [command] = [line for line in restore.stdout.splitlines() if "etcd-dr keys undo" in line]
+    undo = etcd.run(*shlex.split(command)[1:], "--yes", program=program)
+
+    assert undo.returncode == 0, undo.stderr
+    assert "kvs" not in etcd.etcdctl("etcd-0", "get", "/routes/1")
