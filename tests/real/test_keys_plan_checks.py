@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from real.etcd_command_line import assert_is_clear, command_line
+from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.test_keys_restore_cli import Application, numbered_keys, printed_commands
 from scenarios.command_line import CommandLine
@@ -74,14 +75,18 @@ def test_warns_if_a_resumed_run_discards_later_writes(app: Application, cli: Com
     assert "discards later writes to 1 key" in cli(*restore, "--dry-run", "--quiet").err
 
 
-def test_warns_before_pruning_to_a_snapshot_instead_of_the_requested_time(app: Application, cli: CommandLine) -> None:
+def test_warns_before_pruning_to_a_state_long_before_the_requested_time(
+    app: Application, cli: CommandLine, shared_cluster: LocalCluster, stock_tools: StockTools, tmp_path: Path
+) -> None:
     app.put({b"a": b"1"})
-    assert cli("snapshot", "save").status == 0
+    snapshot = stock_tools.save_snapshot(shared_cluster, tmp_path / "old.db")
+    assert cli("snapshot", "import", snapshot, "--cluster", "prod", "--taken-at", "2025-01-01T03:00:00Z").status == 0
     app.put({b"b": b"1"})
-    preview = (*app.restore, "--at", datetime.now(UTC).isoformat(), "--dry-run", "--quiet")
+    preview = (*app.restore, "--dry-run", "--quiet", "--at")
 
-    assert "between that snapshot and the time in --at" in cli(*preview, "--prune").err
-    assert "discards" not in cli(*preview).err
+    assert "also discards" in cli(*preview, "2025-01-01T10:00:00Z", "--prune").err
+    assert "also discards" not in cli(*preview, "2025-01-01T03:00:05Z", "--prune").err
+    assert "also discards" not in cli(*preview, "2025-01-01T10:00:00Z").err
 
 
 def test_reports_prefixes_that_match_other_data(app: Application, cli: CommandLine) -> None:

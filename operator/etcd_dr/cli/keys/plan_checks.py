@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import datetime, timedelta
 
 from etcd_dr.domain.cluster import NEARLY_FULL_RATIO
 from etcd_dr.domain.health.report import quota_bytes
@@ -10,7 +11,8 @@ from etcd_dr.domain.keys.escaping import escape_bytes
 from etcd_dr.domain.keys.plan import KeyAction
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.members.observation import Observation
-from etcd_dr.domain.text import format_count, format_size
+from etcd_dr.domain.snapshots.selection import parse_time_selector
+from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import EtcdError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.keys import KeyClient
@@ -18,11 +20,12 @@ from etcd_dr.workflows.keys.later_changes import has_new_deletions
 from etcd_dr.workflows.keys.plan import KeyRestorePlan
 from etcd_dr.workflows.keys.restore import PlannedKeyRestore
 
+_TIME_TOLERANCE = timedelta(minutes=1)
 _STORAGE_OVERHEAD_FACTOR = 2
 """An estimate that allows for etcd's metadata and for partly filled database pages."""
 
 
-def check_scope(restore: PlannedKeyRestore) -> Iterator[str]:
+def check_scope(restore: PlannedKeyRestore, started_at: datetime) -> Iterator[str]:
     """Warn if the plan changes more than the command suggests."""
     plan = restore.plan
     past = restore.past
@@ -35,10 +38,13 @@ def check_scope(restore: PlannedKeyRestore) -> Iterator[str]:
         return
     if plan.destination != past.key_range:
         yield f"the destination ({plan.destination}) already contains data, which this plan overwrites or deletes."
-    if restore.query is not None and restore.query.at is not None and past.pinned.from_ is not None:
+    if restore.query is None or restore.query.at is None or restore.resumes is not None or past.taken_at is None:
+        return
+    requested_at = parse_time_selector(restore.query.at, now=started_at).timestamp
+    if requested_at - past.taken_at > _TIME_TOLERANCE:
         yield (
-            f"the source is {past.headline}. This plan also discards any changes between that snapshot and the time "
-            "in --at. To select an exact state, use --at-revision or --before-deletion."
+            f"the source is from {format_timestamp(past.taken_at)}, but --at specifies {format_timestamp(requested_at)}."
+            " This plan also discards any changes between these times. To select an exact state, use --at-revision."
         )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import cached_property
 
 from etcd_dr.cli.invocation import Invocation, confirm
@@ -50,7 +50,9 @@ def open_key_writer(invocation: Invocation, options: KeyWriteOptions) -> Iterato
         context = invocation.context(switch)
         toolset = ConfiguredToolset(target, context)
         with toolset.open_key_client() as client, open_undo_store(invocation, context, client) as undo_store:
-            yield KeyWriter(invocation, options, quiet_period, context, toolset, client, undo_store)
+            yield KeyWriter(
+                invocation, options, quiet_period, context, toolset, client, undo_store, context.clock.now()
+            )
 
 
 @dataclass(frozen=True)
@@ -64,6 +66,7 @@ class KeyWriter:
     toolset: ConfiguredToolset
     client: KeyClient
     undo_store: UndoStore
+    started_at: datetime
 
     @cached_property
     def _cluster(self) -> str:
@@ -121,7 +124,7 @@ class KeyWriter:
             if self.options.roll_back_kubernetes:
                 check_rollback_plan(restore.plan)
             self._warn(check_resumed_source(restore, self.client, repeat_command))
-            self._warn(check_scope(restore))
+            self._warn(check_scope(restore, self.started_at))
         if restore.plan.write_bytes >= _QUOTA_CHECK_MIN_BYTES:
             observation = cluster_observer(self.invocation.target(), self.context).observe(probe_peers=False)
             self._warn(check_quota(restore.plan, observation))
