@@ -37,7 +37,11 @@ SPEEDUP_TARGET = 10
 MEMORY_TARGET_MB = 200
 PREFIX = b"/app/"
 PREFIX_END = b"/app0"
-SOURCES = {"history": ("--before-deletion",), "snapshot": ("--from", "latest")}
+SOURCES = {
+    "history": ("--before-deletion",),
+    "history, JSON output": ("--before-deletion", "-o", "json"),
+    "snapshot": ("--from", "latest"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +130,7 @@ def measure_restore(cluster: LocalCluster, values: dict[bytes, bytes], source: s
     cli = CommandLine(cluster.directory)
     identity = cluster.directory / "etcd-dr.key"
     recipient = cli("keygen", "--to", identity).out.strip()
-    flags = ("--store", cli.store, "--recipient", recipient, "--identity", str(identity), "-o", "json")
+    flags = ("--store", cli.store, "--recipient", recipient, "--identity", str(identity))
     load_keys(cluster, values)
     if source == "snapshot":
         run(cluster, "snapshot", "save", *flags)

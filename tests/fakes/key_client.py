@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.ranges import KeyRange
@@ -66,7 +65,7 @@ class FakeKeyClient:
             versions = {change.key: change for change in self._changes if change.revision <= revision}
         for key, version in sorted(versions.items()):
             if key in key_range and version.value is not None:
-                yield replace(version, value=b"") if keys_only else version
+                yield version._replace(value=b"") if keys_only else version
 
     def read_changes(self, key_range: KeyRange, *, after: int, until: int) -> Iterator[KeyVersion]:
         if after >= until:

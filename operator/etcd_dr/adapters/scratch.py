@@ -211,5 +211,8 @@ class LocalScratchFile:
             clear_file(self._descriptor)
 
     def read_at(self, offset: int, count_bytes: int) -> bytes:
-        with translate_file_errors(self._location, next_step=self._disk_full_hint):
+        try:
             return os.pread(self._descriptor, count_bytes, offset)
+        except OSError:  # Entering the context manager takes longer than a small read, so it is done only on failure.
+            with translate_file_errors(self._location, next_step=self._disk_full_hint):
+                raise

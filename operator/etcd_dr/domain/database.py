@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Self
+from typing import NamedTuple, Self
 
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.protobuf import MalformedProtobuf, decode_varint, parse_protobuf, to_int64
@@ -35,8 +35,7 @@ class HashKv:
         return (self.revision, self.compact_revision) == (other.revision, other.compact_revision)
 
 
-@dataclass(frozen=True, slots=True)
-class KeyVersion:
+class KeyVersion(NamedTuple):
     """A write or deletion of a key at one revision.
 
     `version` is the number of writes to the key since it was created at `create_revision`. For a deletion, `version`
