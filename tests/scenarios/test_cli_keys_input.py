@@ -34,6 +34,12 @@ def test_empty_source_does_not_select_the_default_source(cli):
     assert (result.status, result.error["subject"]) == (64, "--from")
 
 
+def test_objects_commands_accept_an_empty_source_as_the_default(cli):
+    arguments = ("objects", "list", "--store", cli.store, "-o", "json")
+
+    assert cli(*arguments, "--from", "").error == cli(*arguments).error
+
+
 @pytest.mark.parametrize(("flags", "is_suggested"), [((), True), (("--from", "latest"), False)])
 def test_running_cluster_is_suggested_only_if_the_default_source_fails(cli, flags, is_suggested):
     result = cli("keys", "get", "/app/config", "--store", cli.store, *flags)

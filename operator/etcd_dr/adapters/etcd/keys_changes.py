@@ -1,6 +1,7 @@
 """Replays the changes to a key range between two revisions.
 
-A watch does not mark the end of the history, and silence proves nothing. The replay ends only on this evidence:
+A watch does not signal that it has caught up, and a pause can mean that the member is slow. The replay is complete
+only after one of the following:
 - An event at or after the last requested revision.
 - A progress notification. Old releases send it before the pending events (etcd-io/etcd#15220), and etcd's gRPC proxy
   does not support it. The next two rules apply in those cases.

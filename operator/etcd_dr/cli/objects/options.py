@@ -63,7 +63,8 @@ class SourceResolver(DatabaseResolver):
         revision: int | None = None,
         versions: bool = False,
     ) -> None:
-        super().__init__(invocation, context, from_=origin.from_, at=origin.at, trusted=origin.trust_unsigned)
+        # Unlike the `keys` commands, the `objects` commands accept an empty --from as the default source.
+        super().__init__(invocation, context, from_=origin.from_ or None, at=origin.at, trusted=origin.trust_unsigned)
         self._deleted = deleted
         self._revision = revision
         self._versions = versions
