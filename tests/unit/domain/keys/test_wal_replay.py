@@ -1,4 +1,4 @@
-"""What a log did, told from what it asked for: held against a store that carried out the same requests."""
+"""Compares the replay of a WAL with a model store that executed the same requests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from rows import bend
 
 A, B, C = b"/registry/pods/shop/a", b"/registry/pods/shop/b", b"/registry/events/shop/c"
 Said = tuple[int, bytes, int | None]
-"""A revision, a key, and the hash of what was written; a deletion has none."""
+"""A revision, a key and the hash of the value. A deletion has no hash."""
 
 
 class Store:
@@ -60,7 +60,7 @@ class Store:
         return [each for each in self.done if each[0] > self.begins[since]]
 
     def follow(self, since: int = 0, *, has_database: bool = True) -> WalReplayResult:
-        """Return what is made of the log from one of its requests on, beside a database that was compacted just now."""
+        """Replay the WAL from the given request, using a database that was just compacted."""
         file = MemberLogFile()
         file.add(*self.log[since:])
         raw = file.sealed()
@@ -96,7 +96,7 @@ def test_whole_log_gives_every_revision() -> None:
 
 
 def asked(*requests: tuple[bytes, bytes | None, int | None]) -> Store:
-    """Return a store in which A was made at revision 2, and that was then asked to write keys as they were seen."""
+    """Return a store that created key A at revision 2 and then received conditional writes."""
     store = Store()
     for key, value, seen in ((A, b"there", 0), *requests):
         store.ask(key, value, seen=seen)
@@ -111,7 +111,7 @@ def test_write_that_came_too_late_is_none() -> None:
 
 
 def test_first_write_may_have_been_refused() -> None:
-    """What was seen after it may be the last one before the log as well: it is left out."""
+    """A write is omitted if the revision observed after it could also predate the WAL."""
     changes = asked((A, b"1", 2), (A, b"made anew", 0), (A, None, 3)).follow(2).changes
 
     assert [(each.key, each.state, each.is_certain) for each in changes] == [(A, None, False), (A, None, True)]
@@ -122,7 +122,7 @@ def test_creation_of_what_the_database_has_from_before_the_log_is_none() -> None
 
 
 def test_nothing_is_written_while_space_is_out() -> None:
-    """The same write is asked for again and again, and counts when the alarm is over."""
+    """A repeated write takes effect only after the alarm is cleared."""
     store = bend(asked(), "fill is_full=True")
     for _ in range(3):
         store.ask(A, b"2", seen=2)
@@ -136,7 +136,7 @@ def test_nothing_is_written_while_space_is_out() -> None:
 
 @pytest.mark.parametrize("has_database", [True, False])
 def test_no_write_is_made_up(has_database: bool) -> None:
-    """Wherever the log begins: what is shown was written, at that very revision; and hardly anything is left out."""
+    """From any starting point, each reported write has the correct revision, and few writes are omitted."""
     shown, written = 0, 0
     for number in range(60):
         chance = random.Random(number)
