@@ -278,6 +278,9 @@ def test_data_that_is_damaged(form: Form) -> None:
     with member.gateway() as gateway:
         for number in range(40):
             gateway.put(b"/registry/%d" % number, b"value-%d" % number * 200)
+    # Without a Raft snapshot, etcd rebuilds a missing database from the WAL. etcd saves the snapshot in the background,
+    # and on a stalled disk `stop` kills the process before it has finished.
+    member.wait_until(lambda: "saved snapshot" in member.log.read_text(), deadline_seconds=120)
     member.stop()
     kept = shutil.copytree(member.data_dir, member.data_dir.with_suffix(".kept"))
     db, wal = member.data_dir / "member/snap/db", min(member.data_dir.glob("member/wal/*.wal"))
