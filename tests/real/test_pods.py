@@ -27,7 +27,7 @@ from etcd_dr.wiring import open_store
 from real.chart_rig import CHART, PODS
 from real.kubeadm.emulators import azure_container_for, gcs_bucket_for
 from real.kubeadm.machines import CommandFailed, wait_for
-from real.kubeadm.pods import KEEPER_IMAGE, EtcdSet
+from real.kubeadm.pods import KEEPER_IMAGE, EtcdSet, pause_dns
 from real.kubeadm.store import WeedBeside
 from real.recovery_parts import DYING
 from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
@@ -36,6 +36,9 @@ from rows import bend, rows
 from tools.image_archive import build_from_checkout
 
 pytestmark = pytest.mark.timeout(1800)
+
+ALREADY_BOOTSTRAPPED = "has already been bootstrapped"
+RAFT_LOG_LOST = "Was the raft log corrupted, truncated, or lost?"
 
 
 class Story:
@@ -109,13 +112,37 @@ class Story:
         self.client.pauses = True
         self.scale(3)
 
-    def says(self, pod: str, words: str) -> None:
-        def has_said() -> bool:
-            return words in self.kubectl(
-                "logs", f"--selector=statefulset.kubernetes.io/pod-name={pod}", "--tail=-1", "--ignore-errors"
-            )
+    def make_follower(self, pod: str) -> None:
+        status = self._status(pod)
+        if status.get("leader") == status["header"]["member_id"]:
+            successor = next(name for name in self.etcd.pods if name != pod)
+            self.kubectl("exec", pod, "--", "etcdctl", "--command-timeout=60s", "move-leader", self._id(successor))
+        self.etcd.etcdctl(pod, "get", "/")  # a linearizable read waits until the member has the leader's entries
 
-        wait_for(f"{pod}: {words}", has_said, seconds=600, every=2)
+    def lose_follower(self, pod: str) -> None:
+        """Delete a follower's PVC while the cluster has quorum, and wait until the new, empty member crashes.
+
+        The new member exits if a peer confirms within one second that the member already exists (etcd's
+        `isMemberBootstrapped`). Otherwise, it starts and panics, because the leader expects entries that it has lost.
+        A newly elected leader may have no such record and admit the member, so the leadership is moved first.
+        """
+        self.make_follower(pod)
+        self.lose(pod)
+        self.wait_for_log(pod, ALREADY_BOOTSTRAPPED, RAFT_LOG_LOST)
+
+    def wait_for_log(self, pod: str, *messages: str) -> None:
+        """Wait until the pod's log contains any of the messages."""
+
+        def has_message() -> bool:
+            log = self.etcd.read_log(pod)
+            return any(message in log for message in messages)
+
+        try:
+            wait_for(f"one of {messages} in the log of {pod}", has_message, seconds=600, every=2)
+        except TimeoutError as error:
+            error.add_note(self.kubectl("get", "pods,persistentvolumeclaims"))
+            error.add_note(self.etcd.read_log(pod)[-3000:])
+            raise
 
     def remove(self, pod: str) -> None:
         """etcd refuses that while it has not been connected to all for five seconds."""
@@ -180,28 +207,27 @@ def rare(*row: object) -> Any:
     return pytest.param(*row, marks=pytest.mark.matrix)
 
 
-_REFUSED = "lose etcd-1; says etcd-1 'has already been bootstrapped'"
 _ALL_LOST = "stop; lose etcd-0 etcd-1 etcd-2; begin_anew 3"
 
 DISASTERS = {
-    "one claim deleted and its volume reserved": ("Retain", _REFUSED, "reserve", ""),
-    "one claim really lost": rare("Delete", _REFUSED, "replace", ""),
+    "one claim deleted and its volume reserved": ("Retain", "lose_follower etcd-1", "reserve", ""),
+    "one claim really lost": rare("Delete", "lose_follower etcd-1", "replace", ""),
     "empty member that was let in under its old id has all data, also after a restart": rare(
         "Delete",
-        "stop; lose etcd-0; scale 1; says etcd-0 'starting local member'; scale 3; is_whole; stop_by_hand etcd-0",
+        "stop; lose etcd-0; scale 1; wait_for_log etcd-0 'starting local member'; scale 3; is_whole; stop_by_hand etcd-0",
         "start",
         "",
     ),
     "two claims lost and an empty cluster pretends": (
         "Delete",
-        "stop_survivor_first; lose etcd-0 etcd-1; begin_anew 2; says etcd-2 'elected leader'",
+        "stop_survivor_first; lose etcd-0 etcd-1; begin_anew 2; wait_for_log etcd-2 'elected leader'",
         "",
         "--way rebuild --member etcd-2",
     ),
     "all claims lost and restored": ("Delete", _ALL_LOST, "", "--roll-back"),
     "all claims deleted and their volumes reserved": rare("Retain", _ALL_LOST, "", "--way reserve --roll-back"),
     "member removed with its data there": rare(
-        "Retain", "remove etcd-1; says etcd-1 'permanently removed'", "replace", ""
+        "Retain", "remove etcd-1; wait_for_log etcd-1 'permanently removed'", "replace", ""
     ),
     "scaled to 0": rare("Retain", "scale 0", "start", ""),
 }
@@ -210,6 +236,20 @@ DISASTERS = {
 @rows("reclaim, orders, advised, flags", DISASTERS)
 def test_set_is_recovered(story: Callable[..., Story], reclaim: str, orders: str, advised: str, flags: str) -> None:
     story(orders, reclaim=reclaim).recover(advised, *flags.split())
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(("reclaim", "method"), [("Retain", "reserve"), ("Delete", "replace")])
+def test_recovers_an_empty_member_that_started_during_a_dns_outage(pods_set, reclaim, method):
+    etcd = pods_set(reclaim=reclaim)
+    scenario = Story(etcd)
+    scenario.make_follower("etcd-1")
+    with pause_dns(etcd.cluster):
+        etcd.lose("etcd-1")
+        scenario.wait_for_log("etcd-1", "starting local member")
+    scenario.wait_for_log("etcd-1", RAFT_LOG_LOST)
+
+    scenario.recover(method)
 
 
 @pytest.mark.matrix
@@ -289,7 +329,7 @@ def test_claims_that_went_with_a_scale_to_0_are_restored_by_a_run_that_is_killed
 @pytest.mark.matrix
 def test_ordered_pods_that_wait_for_one_another_are_started(story: Callable[..., Story]) -> None:
     """Pod 0 is not ready without a quorum, and pod 1 is not made before."""
-    told = story("scale 0; scale 3; says etcd-0 'starting a new election'", policy="OrderedReady")
+    told = story("scale 0; scale 3; wait_for_log etcd-0 'starting a new election'", policy="OrderedReady")
 
     told.recover("start")
 

@@ -22,7 +22,7 @@ import ssl
 import subprocess
 import sys
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -66,6 +66,18 @@ def node_for_pods(network: Network, *, kit: KubeadmAssets, etcd: EtcdBinaries) -
     cluster.kubectl("taint", "node", "cp1", "node-role.kubernetes.io/control-plane-")
     network.run("ip", "route", "replace", "10.96.0.0/12", "via", node.address)  # for the client: Services
     return cluster
+
+
+@contextlib.contextmanager
+def pause_dns(cluster: KubeadmCluster) -> Iterator[None]:
+    """Suspend the node's CoreDNS processes, so that DNS queries from pods time out."""
+    node = cluster.machines["cp1"]
+    pids = node.run("sh", "-c", "grep -lsx coredns /proc/[0-9]*/comm | cut -d/ -f3").split()
+    node.run("sh", "-c", 'kill -STOP "$@"', "sh", *pids)
+    try:
+        yield
+    finally:
+        node.run("sh", "-c", 'kill -CONT "$@"', "sh", *pids)
 
 
 class Client:
@@ -241,6 +253,11 @@ class EtcdSet:
 
     def etcdctl(self, pod: str, *words: str) -> Any:
         return json.loads(self.kubectl("exec", pod, "--", "etcdctl", "--command-timeout=60s", "-wjson", *words))
+
+    def read_log(self, pod: str) -> str:
+        """Return the log of the pod's latest container. The pod does not have to exist yet."""
+        selector = f"--selector=statefulset.kubernetes.io/pod-name={pod}"
+        return self.kubectl("logs", selector, "--tail=-1", "--ignore-errors")
 
     def data_of(self, pod: str) -> Path:
         """Return where this computer has the volume of a pod's claim."""
