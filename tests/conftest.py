@@ -18,7 +18,10 @@ from hypothesis import HealthCheck, settings
 
 from cloud_environment import isolate_environment
 
+pytest.register_assert_rewrite("builders")
+
 pytest_plugins = [
+    "builders.fixtures",
     "costs",
     "left_out",
     "real.peers.fixtures",

@@ -7,7 +7,7 @@ SITUATIONS = {
 
 @rows("orders, quorum", SITUATIONS)
 def test_quorum_is_judged(orders: str, quorum: str) -> None:
-    assert bend(AssessmentWorld(), orders).assess().assessment.quorum.value == quorum
+    assert bend(PlanningHarness(), orders).assess().assessment.quorum.value == quorum
 """
 
 from __future__ import annotations

@@ -27,11 +27,11 @@ import grpc
 from bench.etcd_files import BENCH_DIRECTORY
 from bench.private_memory import PrivateMemory
 from bench.processor_time import cpu_of_children
+from builders.command_line import CommandLine
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from real.etcd_command_line import etcdctl_environment
 from real.peers.local_cluster import ClusterSettings, LocalCluster, encoded, preferred_etcd_binaries, revision_of
 from real.peers.s3_server import program_beside_python
-from scenarios.command_line import CommandLine
 
 SPEEDUP_TARGET = 10
 MEMORY_TARGET_MB = 200

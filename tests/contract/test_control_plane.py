@@ -29,6 +29,7 @@ import psutil
 import pytest
 import yaml
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.companions import NodeCompanionSource
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.processes import command_line
@@ -47,7 +48,6 @@ from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.pods import EtcdSet
 from real.peers.control_planes import Plane, local_plane, static_pod_plane, systemd_plane, wait_for
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
-from scenarios.world import World
 
 _numbers = itertools.count(1)
 
@@ -462,7 +462,7 @@ def opened(section: dict[str, Any] | None, switch: CancellationSwitch | None = N
     cluster = {"name": "prod", "store": "s", "etcd": {"endpoints": ["https://unused:2379"]}, "control_plane": section}
     document = {"clusters": [cluster], "stores": [{"name": "s", "directory": {"path": "/unused"}}]}
     target = resolve_target(parse_config(yaml.safe_dump(document), {}, subject="test"), {}, {})
-    return open_control_plane(target, replace(World().context, cancellation=switch or CancellationSwitch()))
+    return open_control_plane(target, replace(FakeEnvironment().context, cancellation=switch or CancellationSwitch()))
 
 
 def test_configuration_that_describes_no_nodes_is_said() -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.recovery import made_plan
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
@@ -19,7 +20,6 @@ from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from fakes.clock import MORNING
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
-from scenarios.recovery_world import made_plan
 
 ID = "20260820T030000Z-000000000001"
 

@@ -20,7 +20,6 @@ from etcd_dr.adapters.scratch import DirectoryScratch, LocalScratchDirectories, 
 from etcd_dr.errors import FileExists, FileUnreadable, LocalStorageFull, UsageError
 from etcd_dr.ports.files import ScratchSpace
 from fakes.local_files import FakeScratch
-from rows import rows
 
 SPACES: dict[str, Callable[[Path], ScratchSpace]] = {
     "fake": FakeScratch,
@@ -63,7 +62,10 @@ def test_files_and_rooms_are_their_owners_alone_and_never_swept_in_use(tmp_path:
         assert [stat.S_IMODE(path.stat().st_mode) for path in (file.path, room)] == [0o600, 0o700]
 
 
-@rows("kind, make", {"file": (DirectoryScratch, "create"), "room": (LocalScratchDirectories, "open")})
+@pytest.mark.parametrize(
+    ("kind", "make"),
+    [pytest.param(DirectoryScratch, "create", id="file"), pytest.param(LocalScratchDirectories, "open", id="room")],
+)
 def test_place_without_room_or_that_is_not_there_is_told_at_once(tmp_path: Path, kind: Any, make: str) -> None:
     """With the numbers and the setting to change. A volume that is not mounted is no empty directory."""
     with pytest.raises(LocalStorageFull) as raised, getattr(kind(tmp_path), make)(expected_bytes=1 << 60):
@@ -187,7 +189,13 @@ def no_hard_links(_part: Path, _destination: Path) -> None:
     raise OSError(errno.EPERM, "Operation not permitted")
 
 
-@rows("files", {"a disk": AtomicFileSink(), "a stick with FAT has no hard links": AtomicFileSink(link=no_hard_links)})
+@pytest.mark.parametrize(
+    "files",
+    [
+        pytest.param(AtomicFileSink(), id="a disk"),
+        pytest.param(AtomicFileSink(link=no_hard_links), id="a stick with FAT has no hard links"),
+    ],
+)
 def test_part_file_appears_whole_and_replaces_none_that_came_meanwhile(files: AtomicFileSink, tmp_path: Path) -> None:
     target = tmp_path / "snapshot.db"
     first, second = (files.begin_file(target, overwrite=False) for _ in range(2))

@@ -19,7 +19,6 @@ from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
 from fakes.object_server import FakeObjectServer
 from fakes.objects import entry
 from real.peers.kube_apiserver import KubeApiserver
-from rows import rows
 
 
 @dataclass(frozen=True)
@@ -48,26 +47,44 @@ class Place:
 WIDGETS = ApiResource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
 ONE, TWO = {"x": "1"}, {"x": "2"}
 # What is asked where the ConfigMap `a` is there, the error, and the words that a restore knows it by.
-REFUSED: dict[str, tuple[Callable[[Place], object], type[Exception], str | None]] = {
-    "a name that is taken": (lambda p: p.create(), ResourceConflict, "already exists"),
-    "also in a dry run": (lambda p: p.call("create", p.body(), dry_run=True), ResourceConflict, "already exists"),
-    "a version": (lambda p: p.create(name="b", resourceVersion="5"), ApiUnreachable, "resourceVersion should not be"),
-    "a missing namespace": (lambda p: replace(p, namespace="nowhere").create(), ResourceMissing, "nowhere"),
-    "another namespace than the path's": (lambda p: p.create(name="b", namespace="c"), ResourceInvalid, "namespace"),
-    "another name than the path's": (lambda p: p.call("replace", "a", p.body(name="b")), ResourceInvalid, "name"),
-    "replacing another life": (lambda p: p.call("replace", "a", p.body(uid="another")), ResourceConflict, None),
-    "deleting another life": (lambda p: p.call("delete", "a", uid="another"), ResourceConflict, None),
-    "replacing nothing": (lambda p: p.call("replace", "b", p.body(name="b")), ResourceMissing, None),
-    "merging nothing": (lambda p: p.call("merge", "b", {"data": TWO}), ResourceMissing, None),
-    "deleting nothing": (lambda p: p.call("delete", "b", uid="any"), ResourceMissing, None),
-    "a collection that is not served": (lambda p: list(p.server.list(WIDGETS)), ResourceMissing, None),
-}
+REFUSED = [
+    pytest.param(lambda p: p.create(), ResourceConflict, "already exists", id="a name that is taken"),
+    pytest.param(
+        lambda p: p.call("create", p.body(), dry_run=True), ResourceConflict, "already exists", id="also in a dry run"
+    ),
+    pytest.param(
+        lambda p: p.create(name="b", resourceVersion="5"),
+        ApiUnreachable,
+        "resourceVersion should not be",
+        id="a version",
+    ),
+    pytest.param(
+        lambda p: replace(p, namespace="nowhere").create(), ResourceMissing, "nowhere", id="a missing namespace"
+    ),
+    pytest.param(
+        lambda p: p.create(name="b", namespace="c"),
+        ResourceInvalid,
+        "namespace",
+        id="another namespace than the path's",
+    ),
+    pytest.param(
+        lambda p: p.call("replace", "a", p.body(name="b")), ResourceInvalid, "name", id="another name than the path's"
+    ),
+    pytest.param(
+        lambda p: p.call("replace", "a", p.body(uid="another")), ResourceConflict, None, id="replacing another life"
+    ),
+    pytest.param(lambda p: p.call("delete", "a", uid="another"), ResourceConflict, None, id="deleting another life"),
+    pytest.param(lambda p: p.call("replace", "b", p.body(name="b")), ResourceMissing, None, id="replacing nothing"),
+    pytest.param(lambda p: p.call("merge", "b", {"data": TWO}), ResourceMissing, None, id="merging nothing"),
+    pytest.param(lambda p: p.call("delete", "b", uid="any"), ResourceMissing, None, id="deleting nothing"),
+    pytest.param(lambda p: list(p.server.list(WIDGETS)), ResourceMissing, None, id="a collection that is not served"),
+]
 
 
 class ObjectServerContract:
     """The promises. Heirs bring `place`."""
 
-    @rows("ask, error, words", REFUSED)
+    @pytest.mark.parametrize(("ask", "error", "words"), REFUSED)
     def test_is_refused(self, place: Place, ask: Callable[..., object], error: type[Exception], words: str) -> None:
         made = place.create()
 

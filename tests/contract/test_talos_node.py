@@ -35,7 +35,6 @@ from fakes.talos import FakeFleet
 from real.peers.talos import TalosDouble
 from real.peers.talos.double import ELECTION
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER
-from rows import rows
 
 T = TypeVar("T")
 SECONDS = 30.0
@@ -141,33 +140,6 @@ def _refusal(node: TalosAdmin, call: Call) -> str:
     return f"{raised.value.context['reason']}: {raised.value.context['detail']}"
 
 
-NEEDED_ROLES: dict[str, tuple[str, Call, str]] = {
-    "to defragment": (READER, lambda node: node.defragment(deadline=SECONDS), OPERATOR),
-    "to disarm": (READER, lambda node: node.disarm_alarms(deadline=SECONDS), OPERATOR),
-    "to reboot": (READER, lambda node: node.reboot(deadline=SECONDS), OPERATOR),
-    "to remove a member": (OPERATOR, lambda node: node.remove_member(1, deadline=SECONDS), ADMIN),
-    "to reset": (OPERATOR, lambda node: node.reset(["EPHEMERAL"], deadline=SECONDS), ADMIN),
-    "to bootstrap": (OPERATOR, _bootstrap, ADMIN),
-    "to upload": (OPERATOR, lambda node: node.upload_snapshot([b"x"], deadline=SECONDS), ADMIN),
-    "to read a file": (OPERATOR, _boot_id, ADMIN),
-    "for the configuration": (READER, lambda node: node.resource(MACHINE_CONFIG, "v1alpha1", deadline=SECONDS), ADMIN),
-    "for a kubeconfig": (READER, lambda node: node.kubeconfig(deadline=SECONDS), ADMIN),
-    "to see services": (ETCD_BACKUP, lambda node: node.services(deadline=SECONDS), READER),
-    "for a snapshot": (READER, _snapshot, ETCD_BACKUP),
-}
-REFUSALS: dict[str, tuple[Call, str]] = {
-    "a bootstrap beside data": (_bootstrap, "already-exists: etcd data directory is not empty"),
-    "a file that is not there": (
-        lambda node: node.read_file("/nothing", limit_bytes=3, deadline=SECONDS),
-        "not-found: stat /nothing: no such file or directory",
-    ),
-    "a member that is not there": (
-        lambda node: node.remove_member(4711, deadline=SECONDS),
-        "not-found: failed to remove member 4711: etcdserver: member not found",
-    ),
-}
-
-
 class TalosNodeContract:
     """What leaves a control plane as it was; heirs bring the fixture `rig`, of three nodes."""
 
@@ -248,14 +220,52 @@ class TalosNodeContract:
         with pytest.raises(Cancelled):
             next(iter(stream))
 
-    @rows("role, call, needed", NEEDED_ROLES)
+    @pytest.mark.parametrize(
+        ("role", "call", "needed"),
+        [
+            pytest.param(READER, lambda node: node.defragment(deadline=SECONDS), OPERATOR, id="to defragment"),
+            pytest.param(READER, lambda node: node.disarm_alarms(deadline=SECONDS), OPERATOR, id="to disarm"),
+            pytest.param(READER, lambda node: node.reboot(deadline=SECONDS), OPERATOR, id="to reboot"),
+            pytest.param(
+                OPERATOR, lambda node: node.remove_member(1, deadline=SECONDS), ADMIN, id="to remove a member"
+            ),
+            pytest.param(OPERATOR, lambda node: node.reset(["EPHEMERAL"], deadline=SECONDS), ADMIN, id="to reset"),
+            pytest.param(OPERATOR, _bootstrap, ADMIN, id="to bootstrap"),
+            pytest.param(OPERATOR, lambda node: node.upload_snapshot([b"x"], deadline=SECONDS), ADMIN, id="to upload"),
+            pytest.param(OPERATOR, _boot_id, ADMIN, id="to read a file"),
+            pytest.param(
+                READER,
+                lambda node: node.resource(MACHINE_CONFIG, "v1alpha1", deadline=SECONDS),
+                ADMIN,
+                id="for the configuration",
+            ),
+            pytest.param(READER, lambda node: node.kubeconfig(deadline=SECONDS), ADMIN, id="for a kubeconfig"),
+            pytest.param(ETCD_BACKUP, lambda node: node.services(deadline=SECONDS), READER, id="to see services"),
+            pytest.param(READER, _snapshot, ETCD_BACKUP, id="for a snapshot"),
+        ],
+    )
     def test_role_that_is_missing_is_named(self, rig: Rig, role: str, call: Call, needed: str) -> None:
         with pytest.raises(AccessDenied) as raised:
             call(rig.open(role))
 
         assert raised.value.context["needed_role"] == needed
 
-    @rows("call, told", REFUSALS)
+    @pytest.mark.parametrize(
+        ("call", "told"),
+        [
+            pytest.param(_bootstrap, "already-exists: etcd data directory is not empty", id="a bootstrap beside data"),
+            pytest.param(
+                lambda node: node.read_file("/nothing", limit_bytes=3, deadline=SECONDS),
+                "not-found: stat /nothing: no such file or directory",
+                id="a file that is not there",
+            ),
+            pytest.param(
+                lambda node: node.remove_member(4711, deadline=SECONDS),
+                "not-found: failed to remove member 4711: etcdserver: member not found",
+                id="a member that is not there",
+            ),
+        ],
+    )
     def test_refusal_has_a_reason_and_the_words_of_the_node(self, rig: Rig, call: Call, told: str) -> None:
         assert _refusal(rig.open(), call) == told
 

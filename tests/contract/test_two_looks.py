@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from builders.recovery import wal_head
 from etcd_dr.adapters.platforms.scripts import READ_PART
 from etcd_dr.adapters.programs import ProgramResult
 from etcd_dr.domain.health.control_plane import HostsObservation
@@ -34,7 +35,6 @@ from fakes.etcd_database import EtcdDatabase
 from fakes.observations import healthy, silent
 from real.peers.node_of_files import NodeOfFiles, ShellWithLogin, mounting
 from rows import bend
-from scenarios.recovery_world import wal_head
 
 MEMBER_ID = 0x8E9E05C52164694D  # the one that the database lists
 CLUSTER_ID = 0xC1

@@ -20,6 +20,7 @@ import zstandard
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.domain.changes.change_log import MAX_PAYLOAD_BYTES, SegmentName, SegmentRecord
@@ -43,7 +44,6 @@ from fakes.objects import GOING, document, message, owner
 from fakes.sealed_values import encryption_config
 from fakes.stored_objects import stored, stored_as_cbor
 from rows import rows
-from scenarios.world import World
 
 
 def bent(whole: bytes, chance: random.Random, *more: bytes) -> bytes:
@@ -145,19 +145,21 @@ def test_any_tree_of_resources_is_read_or_a_mistake(
         read_encryption_config(path)
 
 
-LARGE = {
-    "many labels": b"k8s\0" + message(_1=message(_2="Secret"), _2=message(_1=message(_11=b"") * 100_000)),
-    "many bodies": b"k8s\0" + message(_2=b"") * 100_000,
-    "deep": b'{"metadata": ' + b"[" * 200_000,
-    "endless key name": b"k8s:enc:aescbc:v1:" + b"a" * 200_000,
-    "endless key": b"/a" * 100_000,
-    "many conditions": b"\x32\x80\x80\x04" + b"\x0a\x00" * (1 << 15),
-    "endless number": b"\x08" + b"\xff" * 100_000,
-    "boxes in boxes": b"\x32\x7f" * 50_000,
-}
-
-
-@rows("data", LARGE)
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(
+            b"k8s\0" + message(_1=message(_2="Secret"), _2=message(_1=message(_11=b"") * 100_000)), id="many labels"
+        ),
+        pytest.param(b"k8s\0" + message(_2=b"") * 100_000, id="many bodies"),
+        pytest.param(b'{"metadata": ' + b"[" * 200_000, id="deep"),
+        pytest.param(b"k8s:enc:aescbc:v1:" + b"a" * 200_000, id="endless key name"),
+        pytest.param(b"/a" * 100_000, id="endless key"),
+        pytest.param(b"\x32\x80\x80\x04" + b"\x0a\x00" * (1 << 15), id="many conditions"),
+        pytest.param(b"\x08" + b"\xff" * 100_000, id="endless number"),
+        pytest.param(b"\x32\x7f" * 50_000, id="boxes in boxes"),
+    ],
+)
 def test_large_nonsense_is_no_object_no_key_and_no_request(data: bytes) -> None:
     """Work that grew with the square of such a size would not end within the test's time limit."""
     assert read_object(KEY, data) is None
@@ -183,7 +185,7 @@ def whole_payload() -> bytes:
     return writer.payload()
 
 
-class OneSegment(World):
+class OneSegment(FakeEnvironment):
     def __init__(self) -> None:
         super().__init__()
         until, encoder = MORNING + timedelta(seconds=10), EnvelopeEncoder(zstd_level=3, recipients=())

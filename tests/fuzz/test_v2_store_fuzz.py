@@ -11,7 +11,6 @@ from crc32c import crc32c
 from etcd_dr.domain.members.member_records import RaftSnapshotUnreadable, read_raft_snapshot, v2_requests
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.write_ahead_log import ParsedWalFile
-from rows import rows
 
 MUTANTS = 800
 MEMBERS, USERS = {"Children": {"1": {}, "a2": {"Children": None}}}, {"Children": {"root": {}}}
@@ -62,15 +61,15 @@ def test_bent_requests_are_read_or_passed_over() -> None:
         assert all(each.index == 7 and each.method for each in found), number
 
 
-LARGE = {
-    "unclosed boxes": encode_field(1, b'{"Root":' * 100_000),
-    "closed boxes": encode_field(1, b'{"Root":{"Children":' * 40_000 + b"{}" + b"}}" * 40_000),
-    "a long number": encode_field(1, b"1" * 1_000_000),
-    "an endless number": b"\x08" + b"\xff" * 500_000,
-}
-
-
-@rows("content", LARGE)
+@pytest.mark.parametrize(
+    "content",
+    [
+        pytest.param(encode_field(1, b'{"Root":' * 100_000), id="unclosed boxes"),
+        pytest.param(encode_field(1, b'{"Root":{"Children":' * 40_000 + b"{}" + b"}}" * 40_000), id="closed boxes"),
+        pytest.param(encode_field(1, b"1" * 1_000_000), id="a long number"),
+        pytest.param(b"\x08" + b"\xff" * 500_000, id="an endless number"),
+    ],
+)
 def test_large_nonsense_is_unreadable(content: bytes) -> None:
     """Work that grew with the square of such a size would not end within the test's time limit."""
     with pytest.raises(RaftSnapshotUnreadable):

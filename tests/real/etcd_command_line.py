@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from builders.command_line import CommandLine, Done
 from fakes.until import settled
 from real.peers.local_cluster import LocalCluster
 from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
-from scenarios.command_line import CommandLine, Done
 
 
 def etcdctl_environment(cluster: LocalCluster) -> dict[str, str]:

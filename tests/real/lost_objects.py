@@ -15,6 +15,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
@@ -38,7 +39,6 @@ from fakes.context import fake_context
 from fakes.etcd_section import etcd_section
 from real.etcd_command_line import etcdctl_environment
 from real.peers.kube_apiserver import KubeApiserver
-from scenarios.command_line import CommandLine
 
 Objects = Mapping[tuple[str, str], KubernetesObject]
 """As `shop_objects` has them."""

@@ -14,11 +14,11 @@ from typing import Any
 
 import pexpect
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
 from real.slow_machine import PATIENT
-from scenarios.command_line import CommandLine
 
 PROGRAM = (sys.executable, "-m", "etcd_dr.cli")
 

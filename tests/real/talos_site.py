@@ -11,6 +11,7 @@ from typing import Any
 
 import yaml
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import finding_codes
@@ -19,7 +20,6 @@ from real.operator_process import OperatorUnderTest
 from real.peers.talos import Machine, TalosDouble
 from real.peers.talos.roles import ETCD_BACKUP, READER
 from real.slow_machine import PATIENT
-from scenarios.command_line import CommandLine, Done
 
 TREASURE = b"treasure"
 MakeDouble = Callable[..., TalosDouble]

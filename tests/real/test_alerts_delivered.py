@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters.programs import free_ports
 from real.alert_rules import chart_rules, expressions
 from real.operator_process import OperatorUnderTest, operator_settings
@@ -22,7 +23,6 @@ from real.peers.local_cluster import LocalCluster
 from real.peers.monitoring import Alertmanager, Prometheus
 from real.peers.webhook_receiver import WebhookReceiver
 from real.slow_machine import SLOWNESS_IS_NO_FINDING
-from scenarios.command_line import CommandLine
 
 _EMPTY_HERE = {
     # Nothing is wrong with this cluster.

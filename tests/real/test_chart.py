@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
+from builders.command_line import CommandLine
 from etcd_dr import __version__
 from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import PageSection
@@ -35,8 +36,6 @@ from real.chart_rig import (
     manifests,
 )
 from real.peers.s3_server import ADMIN
-from rows import rows
-from scenarios.command_line import CommandLine
 from tools.chart_renderings import Rendering, renderings
 from tools.kubernetes_schemas import NAME
 from tools.release import Release, make_chart, make_manifest
@@ -90,7 +89,9 @@ def test_release_names_its_published_image_and_waits_to_be_filled_in(tmp_path: P
 
 
 @pytest.mark.quick
-@rows("words", {"as it is": (), "with every value": ("--values", EVERYTHING)})
+@pytest.mark.parametrize(
+    "words", [pytest.param((), id="as it is"), pytest.param(("--values", EVERYTHING), id="with every value")]
+)
 def test_chart_lints_without_a_warning(chart: Chart, words: tuple[str, ...]) -> None:
     done = chart.run("lint", "--strict", CHART, *words)
 
@@ -240,15 +241,17 @@ def test_rights_of_a_recovery_are_bound_only_when_asked_for_and_restart_no_pod(c
     assert ("PersistentVolumeClaim" in off, "etcdrecoveries" in json.dumps(off)) == (False, False)
 
 
-@rows(
-    "said, told",
-    {
-        "no API": ({"config.kubernetes": None}, "set config.kubernetes: {}"),
-        "two replicas on one disk": ({"replicas": 2}, "ReadWriteMany"),
-        "a binding alone": ({"recovery.enabled": False, "recovery.bind": True}, "set recovery.enabled: true"),
-        "a Secret elsewhere": ({"statefulSets.secrets": ["other/tls"]}, "lists other/tls"),
-        "no set": ({"config.clusters[0].control_plane.pods.statefulset": "a/b/c"}, "NAMESPACE/NAME"),
-    },
+@pytest.mark.parametrize(
+    ("said", "told"),
+    [
+        pytest.param({"config.kubernetes": None}, "set config.kubernetes: {}", id="no API"),
+        pytest.param({"replicas": 2}, "ReadWriteMany", id="two replicas on one disk"),
+        pytest.param(
+            {"recovery.enabled": False, "recovery.bind": True}, "set recovery.enabled: true", id="a binding alone"
+        ),
+        pytest.param({"statefulSets.secrets": ["other/tls"]}, "lists other/tls", id="a Secret elsewhere"),
+        pytest.param({"config.clusters[0].control_plane.pods.statefulset": "a/b/c"}, "NAMESPACE/NAME", id="no set"),
+    ],
 )
 def test_values_for_pods_that_cannot_work_are_refused(chart: Chart, said: dict[str, Any], told: str) -> None:
     assert told in chart.complaint(PODS, said)
@@ -299,15 +302,21 @@ def test_notes_warn_if_an_upgrade_stops_the_only_pod(chart: Chart) -> None:
     assert "helm rollback" not in notes(chart, KUBEADM)
 
 
-RESTORE_FLAGS = {
-    "kubeadm": ("kubeadm", ["--store s3://company-backups/etcd?region=eu-central-1 --cluster prod --identity"]),
-    "Talos": ("talos", ["--talosconfig talosconfig --nodes 10.0.0.2,"]),
-    "pods": ("pods", ["--statefulset apisix/etcd"]),
-    "Object Lock needs the values": ("external-etcd", ["--config values.yaml --cluster prod", "--cluster staging"]),
-}
-
-
-@rows("example, flags", RESTORE_FLAGS)
+@pytest.mark.parametrize(
+    ("example", "flags"),
+    [
+        pytest.param(
+            "kubeadm", ["--store s3://company-backups/etcd?region=eu-central-1 --cluster prod --identity"], id="kubeadm"
+        ),
+        pytest.param("talos", ["--talosconfig talosconfig --nodes 10.0.0.2,"], id="Talos"),
+        pytest.param("pods", ["--statefulset apisix/etcd"], id="pods"),
+        pytest.param(
+            "external-etcd",
+            ["--config values.yaml --cluster prod", "--cluster staging"],
+            id="Object Lock needs the values",
+        ),
+    ],
+)
 def test_notes_have_a_restore_command_for_each_cluster(chart, example, flags):
     commands = restore_commands(notes(chart, EXAMPLES[example]))
 

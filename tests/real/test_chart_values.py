@@ -15,7 +15,6 @@ import yaml
 
 from etcd_dr.config.load import parse_config
 from real.chart_rig import ALONE, CHART, EVERYTHING, KUBEADM, TALOS, Chart, Said
-from rows import rows
 
 PKI = "/etc/etcd-dr/pki"
 SMALLEST = """\
@@ -53,16 +52,24 @@ def test_eight_lines_are_enough(chart: Chart, smallest: Path) -> None:
 
 
 HOST = {"secretName": "", "hostPath": "/etc/kubernetes/pki/etcd"}
-CERTIFICATES = {
-    "kubeadm's directory has other names": ({"etcdCertificates": HOST}, f"{PKI}/healthcheck-client"),
-    "plain HTTP": ({"config.clusters[0].etcd.endpoints": "http://127.0.0.1:2379"}, None),
-    "an authority of one's own": ({"config.clusters[0].etcd.cacert": "/etc/ssl/certs/ca-certificates.crt"}, None),
-    "other use of the directory": ({"env": [{"name": "SSL_CERT_FILE", "value": f"{PKI}/ca.crt"}]}, None),
-    "no Secret": ({"etcdCertificates.secretName": ""}, None),
-}
 
 
-@rows("said, stem", CERTIFICATES)
+@pytest.mark.parametrize(
+    ("said", "stem"),
+    [
+        pytest.param({"etcdCertificates": HOST}, f"{PKI}/healthcheck-client", id="kubeadm's directory has other names"),
+        pytest.param({"config.clusters[0].etcd.endpoints": "http://127.0.0.1:2379"}, None, id="plain HTTP"),
+        pytest.param(
+            {"config.clusters[0].etcd.cacert": "/etc/ssl/certs/ca-certificates.crt"},
+            None,
+            id="an authority of one's own",
+        ),
+        pytest.param(
+            {"env": [{"name": "SSL_CERT_FILE", "value": f"{PKI}/ca.crt"}]}, None, id="other use of the directory"
+        ),
+        pytest.param({"etcdCertificates.secretName": ""}, None, id="no Secret"),
+    ],
+)
 def test_certificate_is_named_unless_a_person_decided(chart: Chart, smallest: Path, said: Said, stem: str) -> None:
     etcd = chart.rendered(smallest, said).config["clusters"][0]["etcd"]
 
@@ -70,16 +77,18 @@ def test_certificate_is_named_unless_a_person_decided(chart: Chart, smallest: Pa
     assert (etcd.get("cacert") == f"{PKI}/ca.crt") is bool(stem)
 
 
-CREDENTIALS = {
-    "a profile": {"config.stores[0].s3.profile": "backups"},
-    "a file of credentials": {"env": {"AWS_SHARED_CREDENTIALS_FILE": "/etc/etcd-dr/store/credentials"}},
-    "variables": {"env": {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "word"}},
-    "other use of the Secret": {"config.stores[0].s3.ca_file": "/etc/etcd-dr/store/ca.crt"},
-    "no Secret": {"storeCredentials.secretName": ""},
-}
-
-
-@rows("said", CREDENTIALS)
+@pytest.mark.parametrize(
+    "said",
+    [
+        pytest.param({"config.stores[0].s3.profile": "backups"}, id="a profile"),
+        pytest.param(
+            {"env": {"AWS_SHARED_CREDENTIALS_FILE": "/etc/etcd-dr/store/credentials"}}, id="a file of credentials"
+        ),
+        pytest.param({"env": {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "word"}}, id="variables"),
+        pytest.param({"config.stores[0].s3.ca_file": "/etc/etcd-dr/store/ca.crt"}, id="other use of the Secret"),
+        pytest.param({"storeCredentials.secretName": ""}, id="no Secret"),
+    ],
+)
 def test_no_credentials_are_named_where_a_person_decided(chart: Chart, smallest: Path, said: Said) -> None:
     assert "access_key_file" not in chart.rendered(smallest, said).config["stores"][0]["s3"]
 
@@ -99,17 +108,26 @@ def test_sections_of_comments_alone_have_their_defaults(chart: Chart, smallest: 
 
 
 MIRROR = {"global.imageRegistry": "mirror.example"}
-IMAGES = {
-    "a parent's registry before a bare name": (MIRROR, "etcd-dr", "mirror.example/etcd-dr:1"),
-    "and before a path": (MIRROR, "team/etcd-dr", "mirror.example/team/etcd-dr:1"),
-    "not before a host": (MIRROR, "own.example/etcd-dr", "own.example/etcd-dr:1"),
-    "nor before a port": (MIRROR, "localhost:5000/etcd-dr", "localhost:5000/etcd-dr:1"),
-    "a registry, and digits": ({"image.registry": "own.example", "image.tag": 20261201}, "a", "own.example/a:20261201"),
-    "the parent's goes first": ({"image.registry": "own.example", **MIRROR}, "a/b", "mirror.example/a/b:1"),
-}
 
 
-@rows("said, repository, image", IMAGES)
+@pytest.mark.parametrize(
+    ("said", "repository", "image"),
+    [
+        pytest.param(MIRROR, "etcd-dr", "mirror.example/etcd-dr:1", id="a parent's registry before a bare name"),
+        pytest.param(MIRROR, "team/etcd-dr", "mirror.example/team/etcd-dr:1", id="and before a path"),
+        pytest.param(MIRROR, "own.example/etcd-dr", "own.example/etcd-dr:1", id="not before a host"),
+        pytest.param(MIRROR, "localhost:5000/etcd-dr", "localhost:5000/etcd-dr:1", id="nor before a port"),
+        pytest.param(
+            {"image.registry": "own.example", "image.tag": 20261201},
+            "a",
+            "own.example/a:20261201",
+            id="a registry, and digits",
+        ),
+        pytest.param(
+            {"image.registry": "own.example", **MIRROR}, "a/b", "mirror.example/a/b:1", id="the parent's goes first"
+        ),
+    ],
+)
 def test_image_is_named_as_in_other_charts(chart: Chart, said: Said, repository: str, image: str) -> None:
     found = chart.rendered(KUBEADM, {"image.repository": repository, "image.tag": "1", **said})
 
@@ -178,7 +196,13 @@ def test_security_contexts_lie_over_ours(chart: Chart) -> None:
     assert chosen.pod["securityContext"] == chosen["Pod"][0]["spec"]["securityContext"] == strict
 
 
-@rows("said, name", {"by the release": ({}, "copy"), "as a person said": ({"leases": {"name": "both"}}, "both")})
+@pytest.mark.parametrize(
+    ("said", "name"),
+    [
+        pytest.param({}, "copy", id="by the release"),
+        pytest.param({"leases": {"name": "both"}}, "both", id="as a person said"),
+    ],
+)
 def test_two_releases_in_one_namespace_share_no_leases(chart: Chart, said: Said, name: str) -> None:
     found = chart.rendered(KUBEADM, {"fullnameOverride": "copy", "config.kubernetes": said})
 
@@ -191,25 +215,33 @@ AFTER = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailab
 IN_TURN = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
 BEFORE = {"type": "Recreate"}
 ONE_POD_PER_NODE = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname"}]}
-REPLICAS = {
-    "no Kubernetes": ({"config.kubernetes": None}, 1, AFTER),
-    "no leases": ({"config.kubernetes": {"leases": {"enabled": False}}}, 1, AFTER),
-    "leases": (LEASES, 2, AFTER),
-    "one on wish": ({**LEASES, "replicas": 1}, 1, AFTER),
-    "three on wish": ({**LEASES, "replicas": 3}, 3, AFTER),
-    "a volume that two can mount": ({"extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}]}, 1, AFTER),
-    "a node for each": ({**LEASES, "spread": "required"}, 2, IN_TURN),
-    "a required anti-affinity": ({**LEASES, "affinity": {"podAntiAffinity": ONE_POD_PER_NODE}}, 2, IN_TURN),
-    "an affinity that allows one more pod": ({**LEASES, "affinity": {"podAntiAffinity": {}}}, 2, AFTER),
-    "the ports of the nodes": ({**LEASES, "hostNetwork": True}, 2, IN_TURN),
-    "a claim": ({**LEASES, **CLAIM}, 2, IN_TURN),
-    "alone with the ports of the node": ({"hostNetwork": True}, 1, BEFORE),
-    "alone with a claim": (CLAIM, 1, BEFORE),
-    "a strategy of one's own": ({"strategy": BEFORE}, 1, BEFORE),
-}
 
 
-@rows("said, replicas, strategy", REPLICAS)
+@pytest.mark.parametrize(
+    ("said", "replicas", "strategy"),
+    [
+        pytest.param({"config.kubernetes": None}, 1, AFTER, id="no Kubernetes"),
+        pytest.param({"config.kubernetes": {"leases": {"enabled": False}}}, 1, AFTER, id="no leases"),
+        pytest.param(LEASES, 2, AFTER, id="leases"),
+        pytest.param({**LEASES, "replicas": 1}, 1, AFTER, id="one on wish"),
+        pytest.param({**LEASES, "replicas": 3}, 3, AFTER, id="three on wish"),
+        pytest.param(
+            {"extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}]}, 1, AFTER, id="a volume that two can mount"
+        ),
+        pytest.param({**LEASES, "spread": "required"}, 2, IN_TURN, id="a node for each"),
+        pytest.param(
+            {**LEASES, "affinity": {"podAntiAffinity": ONE_POD_PER_NODE}}, 2, IN_TURN, id="a required anti-affinity"
+        ),
+        pytest.param(
+            {**LEASES, "affinity": {"podAntiAffinity": {}}}, 2, AFTER, id="an affinity that allows one more pod"
+        ),
+        pytest.param({**LEASES, "hostNetwork": True}, 2, IN_TURN, id="the ports of the nodes"),
+        pytest.param({**LEASES, **CLAIM}, 2, IN_TURN, id="a claim"),
+        pytest.param({"hostNetwork": True}, 1, BEFORE, id="alone with the ports of the node"),
+        pytest.param(CLAIM, 1, BEFORE, id="alone with a claim"),
+        pytest.param({"strategy": BEFORE}, 1, BEFORE, id="a strategy of one's own"),
+    ],
+)
 def test_replicas_follow_the_leases(chart: Chart, said: Said, replicas: int, strategy: dict[str, Any]) -> None:
     """The old pod goes on until the new one is ready, wherever there is room for both; else another replica does."""
     found = chart.rendered(ALONE, said)
@@ -220,7 +252,10 @@ def test_replicas_follow_the_leases(chart: Chart, said: Said, replicas: int, str
     assert ("PodDisruptionBudget" in found) is ("podAntiAffinity" in found.pod.get("affinity", {})) is (replicas > 1)
 
 
-@rows("secret, ports", {"no token": ("", ["metrics"]), "a token": ("etcd-dr-page", ["metrics", "page"])})
+@pytest.mark.parametrize(
+    ("secret", "ports"),
+    [pytest.param("", ["metrics"], id="no token"), pytest.param("etcd-dr-page", ["metrics", "page"], id="a token")],
+)
 def test_status_page_is_on_the_network_only_when_it_asks_who_comes(chart: Chart, secret: str, ports: list[str]) -> None:
     found = chart.rendered(KUBEADM, {"config.page": {"enabled": True}, "page.secretName": secret})
 
@@ -245,21 +280,33 @@ KEY = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
 CLUSTER, STORE, TOLD = "config.clusters[0]", "config.stores[0]", "config.notifications"
 TALOS_ONLY = {"name": "prod", "store": "backups", "talos": {}}
 
-AGAINST_THE_SCHEMA = {
-    "ranges": {"replicas": 0, "service.port": 70000, "metrics.prometheusRule.staleIntervals": 0},
-    "types": {"replicas": "two", "page.ingress.enabled": "yes", "metrics.podMonitor.labels.release": 3},
-    "choices": {"spread": "always", "image.pullPolicy": "Sometimes", "talos.roles": ["os:admin"]},
-    "patterns": {"image.digest": "latest", "etcdCertificates.hostPath": "etc/pki"},
-    "typos": {"etcdCertificates.hostpath": "/a", "grafana.dashboard": {}, "metrics.serviceMonitor.enable": True},
-    "an approver without a name": {"recovery.approvers": [{"kind": "Group"}]},
-    "what other charts have": {"podDisruptionBudget.minAvailable": 1},
-    "typos in sections": {"config.cluster": [], "config.kubernetes.lease": False, "config.encryption.recipient": "a"},
-    "typos in a cluster": {f"{CLUSTER}.scheduel": {}, f"{CLUSTER}.schedule.corn": "", f"{CLUSTER}.etcd.endpoint": ""},
-    "deep in the configuration": {f"{STORE}.s3.bukcet": "b", "config.kubernetes.records": -1},
-}
 
-
-@rows("said", AGAINST_THE_SCHEMA)
+@pytest.mark.parametrize(
+    "said",
+    [
+        pytest.param({"replicas": 0, "service.port": 70000, "metrics.prometheusRule.staleIntervals": 0}, id="ranges"),
+        pytest.param(
+            {"replicas": "two", "page.ingress.enabled": "yes", "metrics.podMonitor.labels.release": 3}, id="types"
+        ),
+        pytest.param({"spread": "always", "image.pullPolicy": "Sometimes", "talos.roles": ["os:admin"]}, id="choices"),
+        pytest.param({"image.digest": "latest", "etcdCertificates.hostPath": "etc/pki"}, id="patterns"),
+        pytest.param(
+            {"etcdCertificates.hostpath": "/a", "grafana.dashboard": {}, "metrics.serviceMonitor.enable": True},
+            id="typos",
+        ),
+        pytest.param({"recovery.approvers": [{"kind": "Group"}]}, id="an approver without a name"),
+        pytest.param({"podDisruptionBudget.minAvailable": 1}, id="what other charts have"),
+        pytest.param(
+            {"config.cluster": [], "config.kubernetes.lease": False, "config.encryption.recipient": "a"},
+            id="typos in sections",
+        ),
+        pytest.param(
+            {f"{CLUSTER}.scheduel": {}, f"{CLUSTER}.schedule.corn": "", f"{CLUSTER}.etcd.endpoint": ""},
+            id="typos in a cluster",
+        ),
+        pytest.param({f"{STORE}.s3.bukcet": "b", "config.kubernetes.records": -1}, id="deep in the configuration"),
+    ],
+)
 def test_helm_names_each_wrong_value(chart: Chart, said: Said) -> None:
     complaint = chart.complaint(KUBEADM, said)
 
@@ -418,14 +465,14 @@ def test_secrets_in_the_wrong_place_are_not_repeated(chart: Chart) -> None:
     assert "hunter2" not in complaint.lower()
 
 
-ROOM = {
-    "a small volume": ({"scratch.sizeLimit": "1Gi"}, "use at least 2Gi plus"),
-    "many changes": ({f"{CLUSTER}.changes.max_waiting_bytes": 9 << 30}, "use at least 10Gi plus"),
-    "a volume in memory": ({"scratch.medium": "Memory"}, "set a limit above 2Gi"),
-}
-
-
-@rows("said, complaint", ROOM)
+@pytest.mark.parametrize(
+    ("said", "complaint"),
+    [
+        pytest.param({"scratch.sizeLimit": "1Gi"}, "use at least 2Gi plus", id="a small volume"),
+        pytest.param({f"{CLUSTER}.changes.max_waiting_bytes": 9 << 30}, "use at least 10Gi plus", id="many changes"),
+        pytest.param({"scratch.medium": "Memory"}, "set a limit above 2Gi", id="a volume in memory"),
+    ],
+)
 def test_changes_that_wait_for_the_store_have_room(chart: Chart, said: Said, complaint: str) -> None:
     """A pod whose volume or memory is full is ended, and what waits there is in no store yet."""
     assert complaint in chart.complaint(KUBEADM, {f"{CLUSTER}.changes.enabled": True, **said})

@@ -24,7 +24,6 @@ import pytest
 from fakes.loopback import closed_port
 from real.kubeadm.machines import wait_for
 from real.peers.local_cluster import EtcdBinaries
-from rows import rows
 
 PROGRAM = str(Path(sys.executable).with_name("etcd-dr"))
 Spawn = Callable[..., "pexpect.spawn[str]"]
@@ -111,16 +110,16 @@ def test_question_that_is_left_unanswered_ends_its_line(spawn: Spawn, refusing: 
     assert said.startswith("\r\nerror: reached end of input while waiting for an answer")
 
 
-PAGERS = {
-    "the user's, as a shell reads it": ({"PAGER": "sed 's/^/paged: /'"}, r"(paged: .*\n){100,}"),
-    "one that is left early": ({"PAGER": "head -n 3"}, r"(.*\n){3}"),
-    "an empty name": ({"PAGER": ""}, r"(.*\n){100,}"),
-    "one that is not there": ({"PAGER": "no-such-pager"}, r"(.*\n){100,}"),
-    "less, which only prints what fits": ({"lines": 2000}, r"(.*\n){100,}.*"),
-}
-
-
-@rows("terminal, shown", PAGERS)
+@pytest.mark.parametrize(
+    ("terminal", "shown"),
+    [
+        pytest.param({"PAGER": "sed 's/^/paged: /'"}, r"(paged: .*\n){100,}", id="the user's, as a shell reads it"),
+        pytest.param({"PAGER": "head -n 3"}, r"(.*\n){3}", id="one that is left early"),
+        pytest.param({"PAGER": ""}, r"(.*\n){100,}", id="an empty name"),
+        pytest.param({"PAGER": "no-such-pager"}, r"(.*\n){100,}", id="one that is not there"),
+        pytest.param({"lines": 2000}, r"(.*\n){100,}.*", id="less, which only prints what fits"),
+    ],
+)
 def test_page_is_shown_through(spawn: Spawn, terminal: dict[str, Any], shown: str) -> None:
     status, said = ended(spawn("docs", "recovery", **terminal))
 
@@ -164,17 +163,17 @@ def test_stream_that_is_closed_from_the_start_is_no_fault(words: str, status: in
     assert (done.returncode, "Traceback" in done.stdout + done.stderr) == (status, False)
 
 
-UNREAD = {
-    "help": ("--help", 141),
-    "help of a command": ("members --help", 141),
-    "the version": ("version", 141),
-    "an answer": ("version -o json", 141),
-    "an error keeps its status": ("nosuch 2>&1", 64),
-}
-
-
 @pytest.mark.quick
-@rows("words, status", UNREAD)
+@pytest.mark.parametrize(
+    ("words", "status"),
+    [
+        pytest.param("--help", 141, id="help"),
+        pytest.param("members --help", 141, id="help of a command"),
+        pytest.param("version", 141, id="the version"),
+        pytest.param("version -o json", 141, id="an answer"),
+        pytest.param("nosuch 2>&1", 64, id="an error keeps its status"),
+    ],
+)
 def test_command_ends_quietly_when_its_reader_is_gone(words: str, status: int, tmp_path: Path) -> None:
     reader, writer = os.pipe()
     os.close(reader)

@@ -13,13 +13,13 @@ from typing import IO, Any
 
 import pytest
 
+from builders.command_line import CommandLine, Done
 from fakes.etcd_section import authority_in
 from fakes.until import settled
 from real.etcd_command_line import assert_is_clear, command_line, etcdctl_environment, healthy
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.peers.tcp_proxy import TcpProxy
-from scenarios.command_line import CommandLine, Done
 
 MEMBERS = 1
 Fresh = Callable[..., LocalCluster]

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from real.kubeadm.user import answer_prompts
 from real.peers.control_planes import ssh_host
 from real.peers.local_cluster import encoded
@@ -12,7 +13,6 @@ from real.peers.talos.roles import ADMIN, READER
 from real.recovering_nodes import PROGRAM, Nodes
 from real.snapshot_rig import wait_until_applied
 from real.talos_site import Site
-from scenarios.command_line import CommandLine
 from scenarios.documented_json import examples
 
 

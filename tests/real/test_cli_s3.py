@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine, Done
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
 from real.etcd_command_line import assert_is_clear
@@ -19,8 +20,6 @@ from real.peers.s3_server import ADMIN, S3Credentials
 from real.peers.silent_server import silent_port
 from real.peers.weed import READER, WeedS3
 from real.store_settings import key_files
-from rows import rows
-from scenarios.command_line import CommandLine, Done
 
 
 class Bucket:
@@ -116,18 +115,20 @@ def test_missing_right_or_key_is_denied_when_it_is_needed(bucket: Bucket, monkey
     assert_is_clear(bucket("list"), status=77, code="store.denied")
 
 
-HANGING = {
-    "list": ("snapshot list", signal.SIGINT),
-    "verify": ("snapshot verify", signal.SIGTERM),
-    "prune": ("snapshot prune --keep-last 3 --yes", signal.SIGINT),
-    "delete": ("snapshot delete latest --yes", signal.SIGTERM),
-    "save": ("snapshot save --no-encryption --endpoints {url}", signal.SIGINT),
-    "health": ("health --endpoints {url}", signal.SIGTERM),
-}
 KEYS = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_EC2_METADATA_DISABLED": "true"}
 
 
-@rows("words, number", HANGING)
+@pytest.mark.parametrize(
+    ("words", "number"),
+    [
+        pytest.param("snapshot list", signal.SIGINT, id="list"),
+        pytest.param("snapshot verify", signal.SIGTERM, id="verify"),
+        pytest.param("snapshot prune --keep-last 3 --yes", signal.SIGINT, id="prune"),
+        pytest.param("snapshot delete latest --yes", signal.SIGTERM, id="delete"),
+        pytest.param("snapshot save --no-encryption --endpoints {url}", signal.SIGINT, id="save"),
+        pytest.param("health --endpoints {url}", signal.SIGTERM, id="health"),
+    ],
+)
 def test_first_signal_ends_what_would_hang_for_hours(words: str, number: signal.Signals, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"

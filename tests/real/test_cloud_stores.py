@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 from pyrage.x25519 import Identity
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters import fetcher
 from etcd_dr.config.model import EncryptionSection, ToolsSection
 from etcd_dr.domain.layout import ClusterLayout
@@ -25,7 +26,6 @@ from real.programs import printed
 from real.recovering_nodes import Nodes
 from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import system_context
-from scenarios.command_line import CommandLine
 
 PREFIX = "etcd"
 

@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, FileFormat, FileKind, detect_file_kind
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from scenarios.world import World
 
 
 def there_and_back(directory: Path, file: Path) -> tuple[Snapshot, Path]:
     """Import a file into a store of its own, and fetch it again."""
     directory.mkdir()
-    world = World(directory, now=datetime.now(UTC))
+    world = FakeEnvironment(directory, now=datetime.now(UTC))
     world.encoder, world.decoder = EnvelopeEncoder(), EnvelopeDecoder()
     imported = import_file(file, ImportRequest(taken_by="test"), world.catalog, dependencies=world.ports).snapshot
     return imported, world.fetch(imported, directory / "fetched.db").path

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from builders.recovery import wal_head
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
@@ -25,8 +26,6 @@ from etcd_dr.errors import NodeDenied, NodeFault
 from fakes.bolt_file import BoltFile, Content
 from real.peers.control_planes import Plane
 from real.peers.node_of_files import mounting
-from rows import rows
-from scenarios.recovery_world import wal_head
 
 DB = "member/snap/db"
 WAL = wal_head(0xA1, 0xC1)
@@ -301,18 +300,18 @@ def test_files_tell_what_etcd_said_while_it_ran_and_zeros_at_their_heads_are_dam
         assert f"cannot read the {word}" in damage
 
 
-FIRST_STARTS = {
-    "no log": (UNUSED, b"", True, False),
-    "a new log": (UNUSED, WAL, True, False),
-    "not a byte": (None, b"", True, False),
-    "the log is in use": (UNUSED, WAL + b"an entry", False, True),
-    "the database was cut": (None, WAL + b"an entry", False, True),
-    "the log was lost": (LISTED, b"", False, True),
-    "it has begun": (LISTED, WAL, False, False),
-}
-
-
-@rows("content, wal, is_unused, is_damaged", FIRST_STARTS)
+@pytest.mark.parametrize(
+    ("content", "wal", "is_unused", "is_damaged"),
+    [
+        pytest.param(UNUSED, b"", True, False, id="no log"),
+        pytest.param(UNUSED, WAL, True, False, id="a new log"),
+        pytest.param(None, b"", True, False, id="not a byte"),
+        pytest.param(UNUSED, WAL + b"an entry", False, True, id="the log is in use"),
+        pytest.param(None, WAL + b"an entry", False, True, id="the database was cut"),
+        pytest.param(LISTED, b"", False, True, id="the log was lost"),
+        pytest.param(LISTED, WAL, False, False, id="it has begun"),
+    ],
+)
 def test_first_start_that_was_cut_off_leaves_no_data(
     shell: FarShell, etcd: Path, content: Content | None, wal: bytes, is_unused: bool, is_damaged: bool
 ) -> None:

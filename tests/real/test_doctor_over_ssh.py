@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine
 from fakes.etcd_section import authority_in
 from fakes.until import until
 from real.peers import systemctl
 from real.peers.control_planes import Plane
 from real.slow_machine import SLOWNESS_IS_NO_FINDING
-from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
 
 HANG_SECONDS = 120.0

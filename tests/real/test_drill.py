@@ -13,12 +13,12 @@ import psutil
 import pytest
 import yaml
 
+from builders.command_line import CommandLine
 from etcd_dr.errors import EtcdError
 from real.etcd_command_line import command_line
 from real.full_database import has_room
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdBinaries, LocalCluster, encoded
-from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
 
 

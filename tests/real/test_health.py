@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import Done
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.member_probe import HttpMemberProbe
@@ -34,7 +35,6 @@ from real.peers.local_cluster import LocalCluster
 from real.peers.talos import TalosDouble
 from real.recovering_nodes import Nodes
 from real.talos_site import Site
-from scenarios.command_line import Done
 
 FormCluster = Callable[..., LocalCluster]
 ONE_SILENT = {"quorum.no_tolerance", "member.unreachable"}

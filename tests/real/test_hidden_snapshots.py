@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -24,7 +25,6 @@ from real.peers.s3_server import ADMIN, S3Server
 from real.recovering_nodes import Nodes
 from real.store_settings import key_files, open_bucket, s3_section
 from scenarios.bucket_world import saved_file
-from scenarios.command_line import CommandLine, Done
 from scenarios.documented_json import examples
 
 LAYOUT = ClusterLayout("etcd", "prod")

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.process import Process
@@ -33,7 +34,6 @@ from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster, encoded, revision_of
 from real.recording_rig import RecordingRig, restart_on
 from real.slow_machine import LONG_ETCDCTL_TIMEOUTS
-from scenarios.command_line import CommandLine
 
 APP = KeyRange(b"/app/")
 LEASE = 77

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import shlex
 
+from builders.command_line import CommandLine
 from real.etcd_command_line import long_timeout_command_line, long_timeout_environment
 from real.peers.local_cluster import encoded
-from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
 
 MEMBERS = 1

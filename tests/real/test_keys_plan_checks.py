@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from real.etcd_command_line import assert_is_clear, command_line
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.test_keys_restore_cli import Application, numbered_keys, printed_commands
-from scenarios.command_line import CommandLine
 
 MEMBERS = 1
 TENANT = dict.fromkeys([b"namespaces/default", b"namespaces/kube-system", b"pods/shop/web"], b"k8s\0old")

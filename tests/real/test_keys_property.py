@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.adapters.etcd.keys import GrpcKeyClient
 from etcd_dr.domain.keys.escaping import escape_bytes
 from etcd_dr.domain.keys.writes import ConditionalWrite
@@ -25,7 +26,6 @@ from real.etcd_command_line import etcdctl_environment
 from real.peers.local_cluster import LocalCluster
 from real.random_keys import RandomHistory, StoredKey, get_all_keys
 from real.recording_rig import RecordingRig
-from scenarios.command_line import CommandLine, Done
 
 KeySpace = dict[bytes, StoredKey]
 Changes = dict[bytes, bytes | None]

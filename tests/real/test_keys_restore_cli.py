@@ -14,13 +14,13 @@ from typing import Any, TextIO
 
 import pytest
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import MemberUnreachable
 from fakes.signers import Person
 from real.etcd_command_line import assert_is_clear, long_timeout_command_line, long_timeout_environment
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from scenarios.command_line import CommandLine, Done
 
 MEMBERS = 1
 ORIGINAL = {b"deleted": b"secret-1", b"changed": b"secret-2", b"same": b"secret-3"}

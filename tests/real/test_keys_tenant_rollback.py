@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters.kubernetes.login import open_api
 from fakes.until import until
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.kube_apiserver import TenantApiserver
 from real.peers.local_cluster import LocalCluster, revision_of
 from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
-from scenarios.command_line import CommandLine
 
 MEMBERS = 1
 TIMEOUT_SECONDS = 60

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine
 from real.peers.s3_server import ADMIN, S3Server
 from real.store_settings import key_files
-from scenarios.command_line import CommandLine
 
 TAG = {"Key": "team", "Value": "platform"}
 

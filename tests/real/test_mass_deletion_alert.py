@@ -6,11 +6,11 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
+from builders.command_line import CommandLine
 from etcd_dr.hints import hint_commands
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster, encoded
 from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
-from scenarios.command_line import CommandLine
 
 ROUTES = {"key": encoded(b"/apisix/routes/"), "range_end": encoded(b"/apisix/routes0")}
 

@@ -16,6 +16,7 @@ from uuid import uuid4
 import pytest
 import yaml
 
+from builders.command_line import Done
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.domain.objects.plan import ObjectOutcome
 from etcd_dr.domain.objects.rules import RestoreApproval
@@ -29,7 +30,6 @@ from fakes.objects import document, owner
 from real.lost_objects import administrator, bring_back, command_for, outcomes
 from real.peers.kube_apiserver import KubeApiserver
 from real.shop_manifests import NEW_IMAGE
-from scenarios.command_line import Done
 
 SECRET, NEW_SECRET = "test-payment-key", "test-other-key"
 IMAGE = "registry.shop.example/web:1"

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 import yaml
 
+from builders.command_line import CommandLine
 from fakes.page_client import TOKEN
 from real.operator_process import DEADLINE_SECONDS, STALLS_AFTER, OperatorUnderTest, operator_settings, stalling
 from real.peers.local_cluster import LocalCluster, encoded
 from real.peers.tcp_proxy import TcpProxy
-from scenarios.command_line import CommandLine
 
 MEMBERS = 1
 PLACE = '{cluster="prod",store="main"}'

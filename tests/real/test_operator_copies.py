@@ -9,11 +9,11 @@ import sys
 from pathlib import Path
 from urllib.error import HTTPError
 
+from builders.command_line import CommandLine
 from real import killed_copier
 from real.operator_process import DEADLINE_SECONDS, OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
 from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
-from scenarios.command_line import CommandLine
 
 MEMBERS = 1
 KILL_POINTS = ("during data", "before verification result", "before manifest.json", "after manifest.json")

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from scenarios.command_line import CommandLine
 
 EXTRA_BYTES = {
     "newline": (b"", b"\n"),

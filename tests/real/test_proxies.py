@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.errors import MemberUnreachable
@@ -17,7 +18,6 @@ from fakes.until import settled
 from real.etcd_command_line import command_line
 from real.peers.etcd_proxy import GrpcProxy, TcpGateway
 from real.peers.local_cluster import EtcdBinaries, LocalCluster
-from scenarios.command_line import CommandLine, Done
 
 SECONDS = 120.0
 DEFRAGMENT = ("members", "defragment", "--yes", "-o", "json")

@@ -13,6 +13,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from builders.command_line import CommandLine
 from real.doc_blocks import code_blocks
 from real.operator_process import OperatorUnderTest
 from real.peers.etcd_tools import StockTools
@@ -23,7 +24,6 @@ from real.peers.weed import WeedS3
 from real.recording_rig import RecordingRig, restart_on
 from real.snapshot_rig import compact_through
 from real.store_settings import s3_section
-from scenarios.command_line import CommandLine
 
 FreshCluster = Callable[..., LocalCluster]
 MOVING = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "move-to-another-bucket.md"

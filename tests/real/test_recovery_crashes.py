@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.recovery import entry_count
 from etcd_dr import boltdb
 from etcd_dr.domain.recovery.journal import RecoveryState, plan_document
 from etcd_dr.domain.recovery.plan import Plan
@@ -24,7 +25,6 @@ from real.peers.local_cluster import LocalCluster
 from real.recovery_parts import DYING
 from real.recovery_rig import RecoveryRig
 from rows import bend
-from scenarios.recovery_world import entry_count
 
 EVERY = pytest.param(True, id="every", marks=[pytest.mark.matrix, pytest.mark.timeout(3600)])
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from kubernetes.client import AppsV1Api
 
+from builders.command_line import CommandLine
 from etcd_dr.cli.recovery.wizard import plan_interactively
 from fakes.statefulset import SetDocuments
 from real.peers.kube_apiserver import KubeApiserver
-from scenarios.command_line import CommandLine
 
 
 @pytest.mark.parametrize("is_held", [True, False])

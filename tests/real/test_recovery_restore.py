@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.recovery import when_done
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
@@ -18,7 +19,6 @@ from etcd_dr.errors import EtcdError, StepFailed
 from real.peers.local_cluster import EtcdProcess, LocalCluster
 from real.recovery_rig import RecoveryRig, expecting_another_cluster
 from rows import bend
-from scenarios.recovery_world import when_done
 
 
 @pytest.fixture

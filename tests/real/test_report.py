@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from fakes.etcd_database import EtcdDatabase
-from scenarios.command_line import CommandLine
 
 pytestmark = pytest.mark.quick
 

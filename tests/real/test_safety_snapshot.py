@@ -4,9 +4,9 @@ import time
 
 import pytest
 
+from builders.recovery import when_done
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from real.recovery_rig import RecoveryRig
-from scenarios.recovery_world import when_done
 
 
 @pytest.fixture

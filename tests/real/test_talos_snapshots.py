@@ -13,6 +13,7 @@ import pyrage
 import pytest
 import zstandard
 
+from builders.command_line import CommandLine, Done
 from fakes.stored_objects import key_of, stored
 from fakes.until import settled
 from real.peers.etcd_tools import StockTools
@@ -22,7 +23,6 @@ from real.peers.talos.roles import ADMIN, ETCD_BACKUP, READER
 from real.quiet_cron import cron_of_half_a_day_ago
 from real.talos_site import MakeDouble, Site
 from rows import bend, rows
-from scenarios.command_line import CommandLine, Done
 
 
 class Station(Site):

@@ -29,7 +29,6 @@ from real.peers.talos.roles import READER
 from real.recovering_nodes import Nodes
 from real.talos_site import Site
 from real.upgrade_rig import AgedCluster, aged_cluster, etcd
-from rows import rows
 from scenarios.documented_json import differences, examples
 from scenarios.file_traces import file_traces
 
@@ -324,13 +323,13 @@ def test_old_program_starts_again_while_one_member_runs_it(cluster_of: Lend) -> 
     assert (aged.status()["stage"], aged.has_its_data) == ("settled", True)
 
 
-STEPS = {
-    "from 3.6": ("3.5", "3.6", "invalid downgrade"),
-    "from 3.7": pytest.param("3.6", "3.7", 'version \\"3.7.0\\" is not supported', marks=MATRIX),
-}
-
-
-@rows("old, new, refusal", STEPS)
+@pytest.mark.parametrize(
+    ("old", "new", "refusal"),
+    [
+        pytest.param("3.5", "3.6", "invalid downgrade", id="from 3.6"),
+        pytest.param("3.6", "3.7", 'version \\"3.7.0\\" is not supported', marks=MATRIX, id="from 3.7"),
+    ],
+)
 def test_downgrade_leads_back_once_all_go_by_the_new_one(cluster_of: Lend, old: str, new: str, refusal: str) -> None:
     """The old program alone is refused then, which does no harm. `upgrade status` says when it may be started."""
     aged = cluster_of(etcd(old))

@@ -11,6 +11,7 @@ from threading import Event
 
 import pytest
 
+from builders.command_line import Done
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from fakes.etcd_section import etcd_section
@@ -21,7 +22,6 @@ from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
 from real.peers.talos import TalosDouble
 from real.talos_site import Site
-from scenarios.command_line import Done
 from scenarios.documented_json import differences, examples
 
 FormCluster, MakeDouble = Callable[..., LocalCluster], Callable[..., TalosDouble]

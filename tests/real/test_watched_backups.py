@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.yaml_text import dump_yaml
@@ -22,7 +23,6 @@ from real.peers.local_cluster import EtcdBinaries, LocalCluster
 from real.peers.weed import READER, WeedS3
 from real.recovering_nodes import Nodes
 from real.store_settings import open_bucket, s3_section
-from scenarios.command_line import CommandLine
 
 
 @pytest.mark.quick

@@ -2,7 +2,7 @@
 
     "a wiped member is replaced": Row("wipe cp2", "held, cp2 wiped: replace cp2", {"loss.revisions": 0}),
 
-1. Orders for `AssessmentWorld` (see `rows.bend`).
+1. Orders for `PlanningHarness` (see `rows.bend`).
 2. The quorum; whether there is a dispute, or we are blind; each member that is not as well as the quorum lets it be,
    with the cause; and what is recommended where nobody asks for anything. A row that only asks may leave it out.
 3. Values by their path, which begins at a member (`cp2.evidence`), a way (`restore.obstacle`), a kind of step
@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 
+from builders.planning import PlanningHarness
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories, list_histories
@@ -30,7 +31,6 @@ from etcd_dr.errors import NothingPossible, UsageError
 from etcd_dr.workflows.recovery.executor import STEP_HANDLERS
 from etcd_dr.workflows.recovery.plan import propose_recovery
 from rows import bend
-from scenarios.assessment_world import AssessmentWorld
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class Lacks:
 class Look:
     """One look at a world, and what follows from it. Plan and ways are those that were asked for."""
 
-    def __init__(self, world: AssessmentWorld) -> None:
+    def __init__(self, world: PlanningHarness) -> None:
         self.world, self.survey = world, world.assess()
         self.seen = self.survey.assessment
         self.ways = world.propose(self.survey)
@@ -153,9 +153,9 @@ class Row:
     summary: str = "..."
     more: Mapping[str, object] = field(default_factory=dict)
 
-    def check(self, world: AssessmentWorld | None = None) -> None:
+    def check(self, world: PlanningHarness | None = None) -> None:
         """Compare. Whatever the row says, a look changes nothing, and a plan is made only of what is recommended."""
-        world = bend(world or AssessmentWorld(), self.orders)
+        world = bend(world or PlanningHarness(), self.orders)
         stored = {key: world.store.body(key) for key in world.store.keys}
         look = Look(world)
         for path, expected in {"summary": self.summary, **self.more}.items():

@@ -12,6 +12,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.config.model import TrustSection
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
@@ -25,7 +26,6 @@ from fakes.context import fake_context
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
 from fakes.signers import Person
-from scenarios.command_line import CommandLine, Done
 
 LAYOUT = ClusterLayout("", "prod")
 HOURS = ("2026-08-20T03:00:00Z", "2026-08-20T04:00:00Z", "2026-08-20T05:00:00Z")

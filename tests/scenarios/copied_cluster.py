@@ -11,6 +11,8 @@ from typing import Any
 
 from pyrage import x25519
 
+from builders.command_line import CommandLine, Done
+from builders.environment import FakeEnvironment
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores import parse_store_url
 from etcd_dr.domain.layout import ClusterLayout
@@ -22,8 +24,6 @@ from fakes.changes import RecordedLog
 from fakes.context import fake_context
 from fakes.served_etcd import served
 from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
-from scenarios.command_line import CommandLine, Done
-from scenarios.world import World
 
 
 class CopiedCluster:
@@ -32,7 +32,7 @@ class CopiedCluster:
     Changes to `config` and to the cluster's `settings` apply to the next command. No private key is configured.
     """
 
-    def __init__(self, directory: Path, etcd: World) -> None:
+    def __init__(self, directory: Path, etcd: FakeEnvironment) -> None:
         self.directory = directory
         self.cli = CommandLine(directory)
         self._etcd = etcd
@@ -96,7 +96,7 @@ class CopiedCluster:
 
 @contextmanager
 def running_cluster(directory: Path) -> Iterator[CopiedCluster]:
-    etcd = World(keys=20)
+    etcd = FakeEnvironment(keys=20)
     with served(etcd.cluster):
         yield CopiedCluster(directory, etcd)
 

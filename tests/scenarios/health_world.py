@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import CertificateRole, MemberMetrics
@@ -22,12 +23,11 @@ from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from fakes.etcd import FakeCluster, FakeEtcdConnector, named_member
 from fakes.observations import certificate
-from scenarios.world import World
 
 PATIENT = ObserveOptions(deadline_seconds=60.0)  # whoever is silent says so at once, and no pause of the machine does
 
 
-class HealthWorld(World):
+class HealthWorld(FakeEnvironment):
     """Its members have no database, and one that hangs takes no time."""
 
     def __init__(

@@ -18,6 +18,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
+from builders.operator import OperatorHarness
 from etcd_dr.cli.health import SnapshotFactsReader
 from etcd_dr.cli.readiness import evaluate_store_readiness
 from etcd_dr.config.cluster import ChangesSection, ObjectivesSection
@@ -52,13 +53,12 @@ from fakes.etcd_database import EtcdDatabase
 from fakes.restorer import FakeRestorer
 from fakes.talos import FakeFleet
 from fakes.throwaway_member import FakeMemberHost
-from scenarios.operator_world import OperatorWorld
 
 Told = dict[str, Severity]
 """What a command found, by its code."""
 
 
-class JudgedWorld(OperatorWorld):
+class JudgedWorld(OperatorHarness):
     """See the module docstring. Each command returns what it has to say against the cluster, by code or name."""
 
     def __init__(self, directory: Path) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from datetime import datetime
 from pathlib import Path
 
+from builders.environment import FakeEnvironment
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.policy import RetentionPolicy
@@ -21,12 +22,11 @@ from fakes.catalog import moment, snapshot
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
-from scenarios.world import World
 
 NOON = moment("2026-08-20 12:00")
 
 
-class KeptWorld(World):
+class KeptWorld(FakeEnvironment):
     """It is noon, and the store knows Object Lock."""
 
     def __init__(self, directory: Path | None = None, *, put_if_absent: bool = True) -> None:

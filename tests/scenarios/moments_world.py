@@ -10,6 +10,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from builders.command_line import CommandLine, Done
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.domain.changes.change_log import RestorePoint, Segment
@@ -18,13 +20,11 @@ from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.workflows.changes.build import RestorePointFile, fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log
 from fakes.changes import RecordedLog
-from scenarios.command_line import CommandLine, Done
-from scenarios.world import World
 
 SECOND = timedelta(seconds=1)
 
 
-class RecordedWorld(World):
+class RecordedWorld(FakeEnvironment):
     """A snapshot, and behind it two segments: a key written, then deleted. `leases` of its keys have one each."""
 
     def __init__(self, directory: Path, *, leases: int = 0) -> None:

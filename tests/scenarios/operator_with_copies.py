@@ -6,6 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from builders.environment import FakeEnvironment
+from builders.operator import cluster_scope, prod_target
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import RetentionSection
@@ -27,15 +29,13 @@ from fakes.restorer import FakeRestorer
 from fakes.throwaway_member import FakeMemberHost
 from fakes.toolset import GivenToolset
 from scenarios.documented_json import undocumented_evidence
-from scenarios.operator_world import cluster_scope, prod_target
-from scenarios.world import World
 
 
 class OperatorWithCopies:
     """The stores are `main`, `offsite` and `vault`, and the schedule is hourly."""
 
     def __init__(self, directory: Path) -> None:
-        self.fakes = World(directory, keys=100)
+        self.fakes = FakeEnvironment(directory, keys=100)
         self.clock = self.fakes.clock
         self.layout = self.fakes.layout
         self.stores = {"main": self.fakes.store}

@@ -17,6 +17,8 @@ from functools import cached_property
 from itertools import count
 from pathlib import Path
 
+from builders.environment import FakeEnvironment
+from builders.operator import cluster_scope, prod_target
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.cluster import TripwireSection
 from etcd_dr.domain.operator.leadership import LeaseTimings
@@ -32,8 +34,6 @@ from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from fakes.leases import FakeLeaseApi
 from rows import bend
-from scenarios.operator_world import cluster_scope, prod_target
-from scenarios.world import World
 
 TIMINGS = LeaseTimings(lease_seconds=30, renew_deadline_seconds=20, retry_seconds=5, request_seconds=4)
 LIFE = timedelta(minutes=15)
@@ -124,7 +124,7 @@ class Replica:
         self.pause()
 
 
-class ReplicaWorld(World):
+class ReplicaWorld(FakeEnvironment):
     """Replicas by their names, in the order in which they came. They save `prod` every hour."""
 
     def __init__(self, directory: Path | None = None, *, clusters: Sequence[str] = ("prod",)) -> None:

@@ -1,4 +1,4 @@
-"""An EtcdRecovery `night` over the nodes of RecoveryWorld, which are pods here. Each `settle` is a new process."""
+"""An EtcdRecovery `night` over the nodes of RecoveryHarness, which are pods here. Each `settle` is a new process."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry
 
+from builders.recovery import RecoveryHarness
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.load import parse_config
@@ -38,7 +39,6 @@ from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview,
 from fakes.leadership import FakeLeadership
 from fakes.request_api import FakeRequestApi
 from fakes.until import until
-from scenarios.recovery_world import RecoveryWorld
 
 _CONFIG = """
 clusters: [{name: prod, store: s, etcd: {endpoints: "http://m1.example:2379"}}]
@@ -71,7 +71,7 @@ class WorldSession(RecoverySession):
         return AssessmentResult(world.assessment(), gathered)
 
 
-class RequestedRecovery(RecoveryWorld):
+class RequestedRecovery(RecoveryHarness):
     """`seen` are fields that an assessment has instead. `volume` names the state directory."""
 
     def __init__(self, directory: Path) -> None:

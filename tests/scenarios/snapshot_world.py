@@ -9,16 +9,16 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from builders.environment import FakeEnvironment
 from etcd_dr import errors
 from etcd_dr.adapters.scratch import MemoryScratch
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from fakes.codec import FakeDecoder
 from fakes.etcd import FakeEtcdConnector, FakeEtcdMember, FakeMember
 from rows import bend
-from scenarios.world import World
 
 
-class SnapshotWorld(World):
+class SnapshotWorld(FakeEnvironment):
     """`order` holds fields of the `SnapshotOrder` that the story will give."""
 
     def __init__(self, directory: Path, *, keys: int = 300) -> None:

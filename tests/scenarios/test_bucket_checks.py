@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine
+from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import ChangesSection, RetentionSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.lifecycle import ARCHIVES, EXPIRES, UNKNOWN
@@ -23,8 +25,6 @@ from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
 from fakes.context import fake_context
 from real.peers.particular_s3 import Habit, deletes_no_versions, keeps_versions, refuses
 from real.store_settings import ServedBucket
-from scenarios.command_line import CommandLine
-from scenarios.operator_world import OperatorWorld
 
 LAYOUT = ClusterLayout("etcd", "prod")
 DAY = timedelta(days=1)
@@ -153,7 +153,7 @@ def test_rules_that_are_disabled_or_unreadable(bucket: ServedBucket, habit: Habi
 
 
 def test_operator_reports_a_conflicting_rule_until_it_is_removed(bucket: ServedBucket, tmp_path: Path) -> None:
-    world = OperatorWorld(tmp_path, keep_monthly=12)
+    world = OperatorHarness(tmp_path, keep_monthly=12)
     world.scope.archive = Archive(bucket.open(with_rule()), LAYOUT, world.context)
 
     world.controller.refresh()

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
+from builders.operator import OperatorHarness
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.index import IndexBlock, IndexedRecords, IndexEntry
@@ -25,12 +27,9 @@ from etcd_dr.workflows.snapshots.index import update_index
 from etcd_dr.workflows.snapshots.sign import SigningCandidate, attest_snapshot
 from fakes.catalog import snapshot, with_proof
 from fakes.signers import Person, signatures_of
-from rows import rows
-from scenarios.command_line import CommandLine
-from scenarios.operator_world import OperatorWorld
 
 
-class Indexed(OperatorWorld):
+class Indexed(OperatorHarness):
     """Alice signs, and trusts herself and Bob."""
 
     def __init__(self, directory: Path) -> None:
@@ -83,27 +82,31 @@ def sign_as_eve(world: Indexed) -> None:
     world.become(world.alice, world.alice)
 
 
-@rows(
-    "change, read",
-    {
-        "nothing: only the newest are read": (lambda _: None, 8),
-        "a release without an index went on": (lambda w: w.commit(3), 11),
-        "a proof failed since": (fail_a_proof, 9),
-        "one was pinned": (lambda w: w.archive.write(w.layout.pin(w.old[3].id), Pin(at=w.clock.now(), by="me")), 9),
-        "data were lost": (lambda w: w.store.lose(w.layout.data(w.old[3].id)), 9),
-        "a snapshot vanished": (lambda w: w.store.lose(w.manifest(3)), 8),
-        "a manifest was replaced": (lambda w: w.store.plant(w.manifest(3), w.store.body(w.manifest(4))), 9),
-        "the reader trusts anybody": (lambda w: w.become(None), 8),
-        "the reader trusts Alice no more": (lambda w: w.become(None, w.bob), 30),
-        "a stranger signed the index": (sign_as_eve, 30),
-        "it is lost": (lambda w: w.store.lose(w.layout.index), 30),
-        "it is cut off": (lambda w: w.store.truncate(w.layout.index, size_bytes=4000), 30),
-        "a bit of it fell": (lambda w: w.store.flip_bit(w.layout.index, offset=4000), 30),
-        "it is something else": (lambda w: w.store.plant(w.layout.index, b"<html>"), 30),
-        "it is of a release with other fields": (lambda w: w.change_head(shape="other"), 30),
-        "it is of a later format": (lambda w: w.change_head(version=2), 30),
-        "it is of a time to come": (lambda w: w.change_head(at="2031-01-01T00:00:00Z"), 30),
-    },
+@pytest.mark.parametrize(
+    ("change", "read"),
+    [
+        pytest.param(lambda _: None, 8, id="nothing: only the newest are read"),
+        pytest.param(lambda w: w.commit(3), 11, id="a release without an index went on"),
+        pytest.param(fail_a_proof, 9, id="a proof failed since"),
+        pytest.param(
+            lambda w: w.archive.write(w.layout.pin(w.old[3].id), Pin(at=w.clock.now(), by="me")), 9, id="one was pinned"
+        ),
+        pytest.param(lambda w: w.store.lose(w.layout.data(w.old[3].id)), 9, id="data were lost"),
+        pytest.param(lambda w: w.store.lose(w.manifest(3)), 8, id="a snapshot vanished"),
+        pytest.param(
+            lambda w: w.store.plant(w.manifest(3), w.store.body(w.manifest(4))), 9, id="a manifest was replaced"
+        ),
+        pytest.param(lambda w: w.become(None), 8, id="the reader trusts anybody"),
+        pytest.param(lambda w: w.become(None, w.bob), 30, id="the reader trusts Alice no more"),
+        pytest.param(sign_as_eve, 30, id="a stranger signed the index"),
+        pytest.param(lambda w: w.store.lose(w.layout.index), 30, id="it is lost"),
+        pytest.param(lambda w: w.store.truncate(w.layout.index, size_bytes=4000), 30, id="it is cut off"),
+        pytest.param(lambda w: w.store.flip_bit(w.layout.index, offset=4000), 30, id="a bit of it fell"),
+        pytest.param(lambda w: w.store.plant(w.layout.index, b"<html>"), 30, id="it is something else"),
+        pytest.param(lambda w: w.change_head(shape="other"), 30, id="it is of a release with other fields"),
+        pytest.param(lambda w: w.change_head(version=2), 30, id="it is of a later format"),
+        pytest.param(lambda w: w.change_head(at="2031-01-01T00:00:00Z"), 30, id="it is of a time to come"),
+    ],
 )
 def test_catalog_is_that_of_the_records(world: Indexed, change: Callable[[Indexed], object], read: int) -> None:
     world.commit()

@@ -10,10 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine, Done
 from fakes.backup_files import snapshot_bytes
 from fakes.loopback import closed_port
-from rows import rows
-from scenarios.command_line import CommandLine, Done
 
 CONFIG = """
 clusters: [{name: prod, store: here, etcd: {endpoints: ["http://127.0.0.1:1"]}}]
@@ -187,17 +186,17 @@ def test_members_that_refuse_connections_are_named_with_their_reasons(cli: Comma
     assert health.status == health.document["exit_status"] in (2, 3)
 
 
-LOCKED = {
-    "the configuration": ("good.yaml", "--config good.yaml snapshot list", 78),
-    "a snapshot": ("etcd.db", "snapshot status etcd.db", 66),
-    "a key": pytest.param("key", "snapshot status etcd.db --identity key", 66, marks=pytest.mark.slow),
-    "the store": pytest.param("store", "snapshot list --store store", 77, marks=pytest.mark.slow),
-    "a data directory": ("store", "upgrade check --to 3.6 --from store/member/snap/db", 3),
-}
-
-
 @pytest.mark.skipif(os.geteuid() == 0 and not shutil.which("setpriv"), reason="root may read everything")
-@rows("locked, words, status", LOCKED)
+@pytest.mark.parametrize(
+    ("locked", "words", "status"),
+    [
+        pytest.param("good.yaml", "--config good.yaml snapshot list", 78, id="the configuration"),
+        pytest.param("etcd.db", "snapshot status etcd.db", 66, id="a snapshot"),
+        pytest.param("key", "snapshot status etcd.db --identity key", 66, marks=pytest.mark.slow, id="a key"),
+        pytest.param("store", "snapshot list --store store", 77, marks=pytest.mark.slow, id="the store"),
+        pytest.param("store", "upgrade check --to 3.6 --from store/member/snap/db", 3, id="a data directory"),
+    ],
+)
 def test_missing_rights_are_said_with_their_file(cli: CommandLine, locked: str, words: str, status: int) -> None:
     as_a_user = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
     command = [*as_a_user, sys.executable, "-m", "etcd_dr.cli", *words.split()]

@@ -15,10 +15,9 @@ import dns.resolver
 import dns.rrset
 import pytest
 
+from builders.command_line import CommandLine
 from fakes.etcd_section import authority_in
 from fakes.loopback import closed_port
-from rows import rows
-from scenarios.command_line import CommandLine
 
 RECORDS = {
     "_etcd-client-ssl._tcp.etcd.test.": ["1 0 {m2}", "0 0 {m1}"],
@@ -26,13 +25,6 @@ RECORDS = {
     "_etcd-client-blue._tcp.etcd.test.": ["0 0 {b1}"],
 }
 DOMAIN, ALL = {"ETCDCTL_DISCOVERY_SRV": "etcd.test"}, ["https m1", "https m2", "http m3"]
-FOUND = {
-    "by flag": ("--discovery-srv etcd.test", {}, ALL),
-    "by variable": ("", DOMAIN, ALL),
-    "with TLS alone": ("--discovery-srv=etcd.test --insecure-discovery=false", {}, ALL[:2]),
-    "with plain ones": ("--discovery-srv=etcd.test --insecure-discovery", {}, ALL),
-    "by the name of a service": ("", DOMAIN | {"ETCDCTL_DISCOVERY_SRV_NAME": "blue"}, ["http b1"]),
-}
 
 
 @pytest.fixture
@@ -73,7 +65,16 @@ def asked(ports: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> Iterator[li
         thread.join()
 
 
-@rows("words, variables, found", FOUND)
+@pytest.mark.parametrize(
+    ("words", "variables", "found"),
+    [
+        pytest.param("--discovery-srv etcd.test", {}, ALL, id="by flag"),
+        pytest.param("", DOMAIN, ALL, id="by variable"),
+        pytest.param("--discovery-srv=etcd.test --insecure-discovery=false", {}, ALL[:2], id="with TLS alone"),
+        pytest.param("--discovery-srv=etcd.test --insecure-discovery", {}, ALL, id="with plain ones"),
+        pytest.param("", DOMAIN | {"ETCDCTL_DISCOVERY_SRV_NAME": "blue"}, ["http b1"], id="by the name of a service"),
+    ],
+)
 @pytest.mark.usefixtures("asked")
 def test_members_are_etcdctls(ports: Any, tmp_path: Path, words: str, variables: Any, found: list[str]) -> None:
     ca = authority_in(tmp_path).ca  # this machine's authorities take long to load, for each connection

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from builders.command_line import CommandLine
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_history import EtcdHistory
-from scenarios.command_line import CommandLine
 
 
 @pytest.fixture

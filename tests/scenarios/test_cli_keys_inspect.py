@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine, Stream
 from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
 from etcd_dr.hints import hint_commands
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_history import EtcdHistory
-from scenarios.command_line import CommandLine, Stream
 from scenarios.documented_json import differences, examples
 
 BINARY_KEY = b"/bin/\x1b[2J\xff\n"

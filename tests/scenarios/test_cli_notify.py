@@ -6,9 +6,9 @@ from pathlib import Path
 
 import yaml
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.errors import NotificationRefused
 from real.peers.webhook_receiver import WebhookReceiver
-from scenarios.command_line import CommandLine, Done
 from scenarios.documented_json import differences, examples
 
 

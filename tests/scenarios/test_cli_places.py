@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine, Stream
 from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
 from etcd_dr.commands import ROOT
 from fakes.backup_files import snapshot_bytes
-from scenarios.command_line import CommandLine, Stream
 from scenarios.documented_json import differences, examples
 
 SNAPSHOT = snapshot_bytes(300)

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
-from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
 from scenarios.moments_world import SECOND, RecordedWorld
 

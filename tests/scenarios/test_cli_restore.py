@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
-from rows import rows
-from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
 
 HOSTS = ("cp1.invalid", "cp2.invalid", "cp3.invalid")
@@ -92,17 +91,18 @@ def test_flags_replace_the_stored_addresses_and_set_the_login(workstation):
     assert not any(host in workstation.ssh_arguments for host in HOSTS)
 
 
-SSH_FAILURES = {
-    "unknown host key": (UNKNOWN_HOST_KEY, "host key is unknown", "changed"),
-    "changed host key": (
-        "WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED!\nHost key verification failed.",
-        "has changed",
-        "unknown",
-    ),
-}
-
-
-@rows("ssh_error, expected, unexpected", SSH_FAILURES)
+@pytest.mark.parametrize(
+    ("ssh_error", "expected", "unexpected"),
+    [
+        pytest.param(UNKNOWN_HOST_KEY, "host key is unknown", "changed", id="unknown host key"),
+        pytest.param(
+            "WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED!\nHost key verification failed.",
+            "has changed",
+            "unknown",
+            id="changed host key",
+        ),
+    ],
+)
 def test_failure_that_all_nodes_share_is_reported_once(workstation, ssh_error, expected, unexpected):
     workstation.fail_ssh_with(ssh_error)
 
@@ -113,16 +113,20 @@ def test_failure_that_all_nodes_share_is_reported_once(workstation, ssh_error, e
     assert unexpected not in error
 
 
-OTHER_PLATFORMS = {
-    "Talos": ({"hosts": HOSTS, "platform": "talos"}, "etcd-dr restore --talosconfig FILE"),
-    "k3s": ({"hosts": HOSTS, "platform": "k3s"}, "k3s server --cluster-reset"),
-    "RKE2": ({"hosts": HOSTS, "platform": "rke2"}, "rke2 server --cluster-reset"),
-    "k0s": ({"hosts": HOSTS, "platform": "k0s"}, "k0s restore"),
-    "pods": ({"hosts": ["etcd-0.etcd.apisix.svc.cluster.local"]}, "etcd-dr restore --statefulset NAMESPACE/NAME"),
-}
-
-
-@rows("manifest, command", OTHER_PLATFORMS)
+@pytest.mark.parametrize(
+    ("manifest", "command"),
+    [
+        pytest.param({"hosts": HOSTS, "platform": "talos"}, "etcd-dr restore --talosconfig FILE", id="Talos"),
+        pytest.param({"hosts": HOSTS, "platform": "k3s"}, "k3s server --cluster-reset", id="k3s"),
+        pytest.param({"hosts": HOSTS, "platform": "rke2"}, "rke2 server --cluster-reset", id="RKE2"),
+        pytest.param({"hosts": HOSTS, "platform": "k0s"}, "k0s restore", id="k0s"),
+        pytest.param(
+            {"hosts": ["etcd-0.etcd.apisix.svc.cluster.local"]},
+            "etcd-dr restore --statefulset NAMESPACE/NAME",
+            id="pods",
+        ),
+    ],
+)
 def test_other_platforms_get_the_command_to_run_instead(workstation, manifest, command):
     workstation.edit_manifest(**manifest)
 

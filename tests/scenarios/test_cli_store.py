@@ -12,6 +12,7 @@ from typing import Any
 import pyrage
 import pytest
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.errors import StoreDenied
@@ -19,8 +20,6 @@ from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
 from real.peers.particular_s3 import refuses
 from real.store_settings import ServedBucket
-from rows import rows
-from scenarios.command_line import CommandLine, Done
 
 
 class Shelf:
@@ -142,14 +141,20 @@ def test_command_restores_one_cluster_of_all_members(shelf: Shelf) -> None:
     assert len({command.rpartition(" --initial-cluster-token ")[2] for command in commands.values()}) == 1
 
 
-TOOLS = {
-    "k3s": ("etcd-snapshot-n-1787194800", "k3s server --cluster-reset --etcd-s3=false --cluster-reset-restore-path={}"),
-    "k0s": ("k0s_backup_2026-08-20T03_00_00_000Z.db", "cp {} k0s/etcd-snapshot.db && "),
-    "Talos": ("prod-2026-08-20T03:00:00Z.snap", "talosctl -e NODE -n NODE bootstrap --recover-from={}"),
-}
-
-
-@rows("name, command", TOOLS)
+@pytest.mark.parametrize(
+    ("name", "command"),
+    [
+        pytest.param(
+            "etcd-snapshot-n-1787194800",
+            "k3s server --cluster-reset --etcd-s3=false --cluster-reset-restore-path={}",
+            id="k3s",
+        ),
+        pytest.param("k0s_backup_2026-08-20T03_00_00_000Z.db", "cp {} k0s/etcd-snapshot.db && ", id="k0s"),
+        pytest.param(
+            "prod-2026-08-20T03:00:00Z.snap", "talosctl -e NODE -n NODE bootstrap --recover-from={}", id="Talos"
+        ),
+    ],
+)
 def test_file_of_a_tool_that_restores_by_itself_comes_with_its_command(shelf: Shelf, name: str, command: str) -> None:
     """And with the warning that this raises no revisions."""
     assert shelf("import", shelf.file(name=name), "--no-encryption").status == 0

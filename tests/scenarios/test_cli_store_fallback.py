@@ -14,10 +14,10 @@ from pathlib import Path
 import pyrage
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
-from scenarios.command_line import CommandLine
 from scenarios.moments_world import RecordedWorld
 
 RUN_COMMAND = "import runpy; runpy.run_module('etcd_dr.cli', run_name='__main__')"

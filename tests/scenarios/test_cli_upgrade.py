@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine, Done
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.errors import EtcdError
 from fakes.backup_files import snapshot_bytes
@@ -20,10 +22,7 @@ from fakes.data_directory import FakeDataDirectory
 from fakes.observations import row
 from fakes.served_etcd import served
 from real.slow_machine import LONG_ETCD_TIMEOUTS, PATIENT
-from rows import rows
-from scenarios.command_line import CommandLine, Done
 from scenarios.documented_json import differences, examples
-from scenarios.world import World
 
 NEW, HELD = ("3.6.17", "3.6.0"), ("3.6.17", "3.5.0")
 """A release, and the version of a member's storage, by which the cluster is known to go."""
@@ -31,7 +30,7 @@ _COMMAND = re.compile(r"(?:^ {2,}|`)etcd-dr ([a-z][^`\"\n]*)", re.MULTILINE)
 """A command on an indented line of a hint, or in backticks."""
 
 
-class Shell(World):
+class Shell(FakeEnvironment):
     """A command line that is given the cluster, behind real sockets, unless it is called `alone`."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
@@ -248,18 +247,18 @@ def files(shell: Shell) -> Path:
     return directory
 
 
-FILES = {
-    "no file": ("missing.db", "file.unreadable", ""),
-    "a text": ("text.db", "snapshot.unsupported_format", ""),
-    "an empty file": ("empty.db", "snapshot.unsupported_format", ""),
-    "a cut file": ("cut.db", "snapshot.damaged", ""),
-    "an empty directory": ("empty", "file.unreadable", ""),
-    "a directory with a database alone": ("lone", "snapshot.unsupported_format", ""),
-    "a directory with a cut database": ("cut", "snapshot.damaged", "etcd-dr snapshot status"),
-}
-
-
-@rows("name, code, advice", FILES)
+@pytest.mark.parametrize(
+    ("name", "code", "advice"),
+    [
+        pytest.param("missing.db", "file.unreadable", "", id="no file"),
+        pytest.param("text.db", "snapshot.unsupported_format", "", id="a text"),
+        pytest.param("empty.db", "snapshot.unsupported_format", "", id="an empty file"),
+        pytest.param("cut.db", "snapshot.damaged", "", id="a cut file"),
+        pytest.param("empty", "file.unreadable", "", id="an empty directory"),
+        pytest.param("lone", "snapshot.unsupported_format", "", id="a directory with a database alone"),
+        pytest.param("cut", "snapshot.damaged", "etcd-dr snapshot status", id="a directory with a cut database"),
+    ],
+)
 def test_wrong_file_is_told_with_what_to_do(shell: Shell, files: Path, name: str, code: str, advice: str) -> None:
     done = shell.alone("check", "--to", "3.6", "--from", files / name, "-o", "json")
 
@@ -267,7 +266,13 @@ def test_wrong_file_is_told_with_what_to_do(shell: Shell, files: Path, name: str
     assert advice in done.error["next_step"] != ""
 
 
-@rows("name, seen", {"file": ("etcd.db", ["database"]), "directory": ("member", ["database", "raft snapshot", "log"])})
+@pytest.mark.parametrize(
+    ("name", "seen"),
+    [
+        pytest.param("etcd.db", ["database"], id="file"),
+        pytest.param("member", ["database", "raft snapshot", "log"], id="directory"),
+    ],
+)
 def test_file_alone_tells_what_it_has(shell: Shell, files: Path, name: str, seen: list[str]) -> None:
     """Of the release it knows the minor only, and says no more."""
     done = shell.alone("check", "--to", "3.6", "--from", files / name, "-o", "json")

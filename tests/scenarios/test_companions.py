@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.companions import LocalCompanionSource
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.local_files import AtomicFileSink
@@ -25,8 +26,6 @@ from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotReques
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.codec import FakeDecoder, FakeEncoder
 from fakes.sealed_values import encryption_config, seal
-from rows import rows
-from scenarios.world import World
 
 KEY = b"-----BEGIN EC PRIVATE KEY-----"
 
@@ -41,24 +40,24 @@ def pki(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path, keys=100)
+def world(tmp_path: Path) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, keys=100)
 
 
-def take(world: World, *patterns: object, **settings: bool) -> SnapshotOutcome:
+def take(world: FakeEnvironment, *patterns: object, **settings: bool) -> SnapshotOutcome:
     order = CompanionRequest(
         [LocalCompanionSource(list(map(str, patterns)))], CompanionsSection.model_validate(settings)
     )
     return take_with(world, companions=order)
 
 
-def take_with(world: World, **ports: object) -> SnapshotOutcome:
+def take_with(world: FakeEnvironment, **ports: object) -> SnapshotOutcome:
     return take_snapshot(
         TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=replace(world.ports, **ports)
     )
 
 
-def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world: World, pki: Path) -> None:
+def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world: FakeEnvironment, pki: Path) -> None:
     """The manifest names them without their content; extracted they are their owner's only, and overwrite nothing."""
     snapshot = take(world, pki).snapshot
     facts = snapshot.manifest.companions
@@ -78,7 +77,7 @@ def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world
     assert world.has_left_nothing
 
 
-def test_missing_file_is_a_warning_unless_it_is_required(world: World, pki: Path) -> None:
+def test_missing_file_is_a_warning_unless_it_is_required(world: FakeEnvironment, pki: Path) -> None:
     """That is known before the first byte is asked of a member. Else the database is worth having without it."""
     with pytest.raises(FileUnreadable, match="required"):
         take(world, pki / "gone", required=True)
@@ -90,7 +89,7 @@ def test_missing_file_is_a_warning_unless_it_is_required(world: World, pki: Path
     assert any("gone" in warning for warning in outcome.warnings)
 
 
-def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: World, pki: Path) -> None:
+def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: FakeEnvironment, pki: Path) -> None:
     """Whoever reads the store would have the cluster."""
     world.encoder = FakeEncoder(recipients=())
 
@@ -99,7 +98,7 @@ def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: World, p
     assert take(world, pki, allow_unencrypted=True).snapshot.manifest.companions is not None
 
 
-def test_store_that_fails_at_the_companions_leaves_nothing(world: World, pki: Path) -> None:
+def test_store_that_fails_at_the_companions_leaves_nothing(world: FakeEnvironment, pki: Path) -> None:
     """Data without a manifest would only wait for the sweep."""
     world.store.fail("put", StoreFull("no room", subject="s3://bucket"), times=2)
 
@@ -109,7 +108,7 @@ def test_store_that_fails_at_the_companions_leaves_nothing(world: World, pki: Pa
     assert list(world.store.list(world.layout.snapshots)) == []
 
 
-def test_changed_companions_are_found_and_refused(world: World, pki: Path) -> None:
+def test_changed_companions_are_found_and_refused(world: FakeEnvironment, pki: Path) -> None:
     snapshot = take(world, pki).snapshot
     facts = snapshot.manifest.companions
     key = world.layout.companions(snapshot.id)
@@ -140,14 +139,14 @@ class Files:
         return GatheredFiles(self._files)
 
 
-def put(world: World, *values: bytes) -> None:
+def put(world: FakeEnvironment, *values: bytes) -> None:
     """Write Secrets, the oldest first."""
     for number, value in enumerate(values):
         world.database.put(f"/registry/secrets/shop/s{number}".encode(), value)
     world.share(world.database)
 
 
-def tried(world: World, *, named: Path | None = None, **bodies: bytes) -> SnapshotOutcome:
+def tried(world: FakeEnvironment, *, named: Path | None = None, **bodies: bytes) -> SnapshotOutcome:
     key_files = KeyFiles(read_keys, LocalCompanionSource([str(named)]) if named else None)
     return take_with(world, companions=CompanionRequest([Files(**bodies)]) if bodies else None, key_files=key_files)
 
@@ -160,27 +159,31 @@ def found(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
 WITH_OLD, WITH_NEW = (encryption_config(("aescbc", "key1", secret)) for secret in (OLD, NEW))
 ROTATED, MANY = "rotated-2026-03-09T09:46:54Z", [seal("aescbc", OLD, nonce=number) for number in range(20)]
 # The Secrets, the file of each node, and for each node how many values its file opens of how many that were tried.
-TRIALS = {
-    "overwritten with another key of the same name": (MANY, [WITH_NEW], [(0, 5)]),
-    "the right file opens all": (
+TRIALS = [
+    pytest.param(MANY, [WITH_NEW], [(0, 5)], id="overwritten with another key of the same name"),
+    pytest.param(
         [seal("aescbc", OLD), seal("aescbc", NEW, name=ROTATED)],
         [encryption_config(("aescbc", ROTATED, NEW), ("aescbc", "key1", OLD))],
         [(2, 2)],
+        id="the right file opens all",
     ),
-    "each node has its own file": (
+    pytest.param(
         [seal("secretbox", OLD)],
         [*(encryption_config(("secretbox", "key1", secret)) for secret in (OLD, NEW)), b"", encryption_config()],
         [(1, 1), (0, 1), (0, 1), (0, 1)],
+        id="each node has its own file",
     ),
-    "no Secret": ([], [WITH_NEW], []),
-    "Secrets in clear": ([b"k8s\0in clear"], [WITH_NEW], []),
-    "KMS": ([b"k8s:enc:kms:v2:vault:\x0a\x05bytes", b"k8s:enc:kms:v1:vault:\x00\x05bytes"], [WITH_NEW], []),
-}
+    pytest.param([], [WITH_NEW], [], id="no Secret"),
+    pytest.param([b"k8s\0in clear"], [WITH_NEW], [], id="Secrets in clear"),
+    pytest.param(
+        [b"k8s:enc:kms:v2:vault:\x0a\x05bytes", b"k8s:enc:kms:v1:vault:\x00\x05bytes"], [WITH_NEW], [], id="KMS"
+    ),
+]
 
 
-@rows("secrets, files, opened", TRIALS)
+@pytest.mark.parametrize(("secrets", "files", "opened"), TRIALS)
 def test_key_files_are_tried_and_a_wrong_one_costs_no_snapshot(
-    world: World, secrets: list[bytes], files: list[bytes], opened: list[tuple[int, int]]
+    world: FakeEnvironment, secrets: list[bytes], files: list[bytes], opened: list[tuple[int, int]]
 ) -> None:
     put(world, *secrets)
 
@@ -193,7 +196,7 @@ def test_key_files_are_tried_and_a_wrong_one_costs_no_snapshot(
     assert world.catalog.snapshots[-1].manifest.key_files == outcome.snapshot.manifest.key_files
 
 
-def test_key_that_was_taken_out_too_early_is_missed(world: World) -> None:
+def test_key_that_was_taken_out_too_early_is_missed(world: FakeEnvironment) -> None:
     """After a rotation an old Secret that nobody wrote anew still needs the old key."""
     put(world, seal("aescbc", OLD), *(seal("aescbc", NEW, name="key2", nonce=number) for number in range(50)))
 
@@ -202,7 +205,7 @@ def test_key_that_was_taken_out_too_early_is_missed(world: World) -> None:
     assert (trial.opened, trial.tried, trial.problem) == (5, 6, "missing key aescbc key1")
 
 
-def test_deleted_and_rewritten_secrets_need_no_key(world: World) -> None:
+def test_deleted_and_rewritten_secrets_need_no_key(world: FakeEnvironment) -> None:
     """Their old versions are there until the next compaction."""
     put(world, seal("aescbc", OLD), seal("aescbc", OLD))
     put(world, seal("aescbc", NEW, name="key2"))
@@ -212,7 +215,7 @@ def test_deleted_and_rewritten_secrets_need_no_key(world: World) -> None:
     assert found(tried(world, cp1=encryption_config(("aescbc", "key2", NEW)))) == {"cp1": (1, 1)}
 
 
-def test_file_that_is_only_named_is_tried_and_not_stored(world: World, tmp_path: Path) -> None:
+def test_file_that_is_only_named_is_tried_and_not_stored(world: FakeEnvironment, tmp_path: Path) -> None:
     """Where that cannot be read, there is none for a recovery either."""
     put(world, seal("aescbc", OLD))
     file = tmp_path / "keys"
@@ -225,7 +228,7 @@ def test_file_that_is_only_named_is_tried_and_not_stored(world: World, tmp_path:
     assert found(gone) == {"local": (0, 1)}
 
 
-def test_verification_tries_the_stored_files_where_it_has_the_key(world: World) -> None:
+def test_verification_tries_the_stored_files_where_it_has_the_key(world: FakeEnvironment) -> None:
     """Also of a snapshot that was taken before they were tried; without the key it says what was found then."""
     put(world, seal("aescbc", OLD))
     untried = take_with(world, companions=CompanionRequest([Files(cp1=WITH_NEW)])).snapshot

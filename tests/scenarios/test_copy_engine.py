@@ -8,6 +8,8 @@ from itertools import count
 
 import pytest
 
+from builders.environment import FakeEnvironment
+from builders.recovery import made_plan
 from etcd_dr.adapters.companions import LocalCompanionSource
 from etcd_dr.config.cluster import ChangesSection, CompanionsSection
 from etcd_dr.domain.layout import ClusterLayout
@@ -40,8 +42,6 @@ from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person, signatures_of
-from scenarios.recovery_world import made_plan
-from scenarios.world import World
 
 
 class Store:
@@ -129,7 +129,7 @@ def signer(tmp_path):
 
 @pytest.fixture
 def make_store(tmp_path, signer):
-    cluster = World(tmp_path, keys=20)
+    cluster = FakeEnvironment(tmp_path, keys=20)
     return lambda name: Store(cluster, name, signatures_of(tmp_path, signing=signer, trusting=[signer]))
 
 

@@ -11,6 +11,7 @@ from unittest.mock import patch
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.errors import SnapshotDamaged, StoreUnreachable
@@ -24,7 +25,6 @@ from etcd_dr.workflows.copies.sync import sync_store
 from etcd_dr.workflows.snapshots.retention import apply_retention
 from fakes.signers import Person, signatures_of
 from scenarios.test_copy_engine import Store
-from scenarios.world import World
 
 CHANGES = ChangesSection(enabled=True, keep="1d")
 POLICIES = [
@@ -67,7 +67,7 @@ class SimulatedStore(Store):
 class Simulation:
     def __init__(self, directory, seed):
         self.random = Random(seed)
-        self.cluster = World(directory, keys=5)
+        self.cluster = FakeEnvironment(directory, keys=5)
         signer = Person(directory, "operator")
         self.stores = []
         for name in ["main", "offsite", "vault"][: self.random.choice([2, 3])]:

@@ -17,6 +17,7 @@ import pyrage
 import pytest
 from zstandard import compress as zstd
 
+from builders.environment import FakeEnvironment
 from etcd_dr import errors
 from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
 from etcd_dr.domain.digest import Digest
@@ -35,7 +36,6 @@ from fakes.etcd_database import EtcdDatabase
 from fakes.toolset import GivenToolset
 from rows import rows
 from scenarios.file_traces import file_traces
-from scenarios.world import World
 
 NOON, COPIED, TAKEN = moment("2026-08-20 12:00"), moment("2026-08-01"), moment("2023-08-20 10:00")
 ISO, UNIX = "2023-08-20T10:00:00Z", 1692525600
@@ -48,7 +48,7 @@ RAW, GZIPPED, MIDDLE = PLAIN[:-32], gzip.compress(PLAIN, mtime=0), len(PLAIN) //
 DIGEST = Digest.of_sha256(hashlib.sha256(PLAIN).digest())
 
 
-class ImportWorld(World):
+class ImportWorld(FakeEnvironment):
     """Files of other tools come in real envelopes, so the real decoder opens them, with `identities`."""
 
     identities = (KEY,)
@@ -94,39 +94,47 @@ def encrypted(body: bytes) -> bytes:
 FORM = b'--f\r\nContent-Disposition: form-data; name="file"; filename="x"\r\nContent-Type: x/y\r\n\r\n%b\r\n--f--\r\n'
 WITH_CHECKSUM = {"etcd.db.sha256": b"0" * 64, "etcd.db": PLAIN}
 WITH_STATE = {f"backup/{ISO}_etcd": PLAIN, f"backup/{ISO}_etcd.rkestate": b"{}"}
-ENVELOPES = {
-    "etcdctl": ("backup.db", PLAIN, "", "etcd"),
-    "k3s": (K3S, PLAIN, "", "k3s"),
-    "k3s, compressed": (f"{K3S}.zip", zipped({K3S: PLAIN}), "zip", "k3s"),
-    "k3s, renamed": ("backup.zip", zipped({K3S: PLAIN}), "zip", "k3s"),
-    "rke": (f"{ISO}_etcd.zip", zipped(WITH_STATE), "zip", "rke"),
-    "OpenShift": ("snapshot_2023-08-20_100000.db", PLAIN, "", "openshift"),
-    "Gardener": (f"{GARDENER}.gz", GZIPPED, "gzip", "etcd-backup-restore"),
-    "Gardener with zlib": (f"{GARDENER}.zlib", zlib.compress(PLAIN), "zlib", "etcd-backup-restore"),
-    "talos-backup": (f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), "age,zstd", "talos"),
-    "packed twice by hand": ("x.gz.zst", zstd(GZIPPED), "zstd,gzip", "etcd"),
-    "the only database of a tar": ("x.gz", gzip.compress(tarred(WITH_CHECKSUM), mtime=0), "gzip,tar", "etcd"),
-    "the only database of a zip": ("x.gz", gzip.compress(zipped(WITH_CHECKSUM), mtime=0), "gzip,zip", "etcd"),
-    "a newline behind it": (K3S, PLAIN + b"\n", "padded", "k3s"),
-    "a line end of Windows behind it": (K3S, PLAIN + b"\r\n", "padded", "k3s"),
-    "Ctrl-Z behind it": (K3S, PLAIN + b"\x1a", "padded", "k3s"),
-    "a message behind it": (K3S, PLAIN + b"Snapshot saved at etcd.db\n", "padded", "k3s"),
-    "a block of zeros behind it": (K3S, PLAIN + bytes(512), "padded", "k3s"),
-    "filled up by a tape": (K3S, PLAIN + bytes(2 << 20), "padded", "k3s"),
-    "filled up by flash memory": (K3S, PLAIN + b"\xff" * 4064, "padded", "k3s"),
-    "in an uploaded form": (K3S, FORM % PLAIN, "framed", "k3s"),
-    "compressed in a form": (K3S, FORM % GZIPPED, "framed,gzip", "k3s"),
-    "in an HTTP answer": (K3S, b"HTTP/1.1 200 OK\r\nServer: x\r\n\r\n" + GZIPPED, "framed,gzip", "k3s"),
-    "behind a note of kubectl": (K3S, b'Defaulted container "etcd"\n' + PLAIN, "framed", "k3s"),
-    "a newline behind gzip": (K3S, GZIPPED + b"\r\n", "gzip", "k3s"),
-    "a newline behind bzip2": (K3S, bz2.compress(PLAIN) + b"\r\n", "bzip2", "k3s"),
-    "a newline behind xz": (K3S, lzma.compress(PLAIN, preset=0) + b"\r\n", "xz", "k3s"),
-    "a newline behind zlib": (K3S, zlib.compress(PLAIN) + b"\r\n", "zlib", "k3s"),
-    "a newline behind zstd": (K3S, zstd(PLAIN) + b"\r\n", "zstd", "k3s"),
-}
 
 
-@rows("name, body, layers, platform", ENVELOPES)
+@pytest.mark.parametrize(
+    ("name", "body", "layers", "platform"),
+    [
+        pytest.param("backup.db", PLAIN, "", "etcd", id="etcdctl"),
+        pytest.param(K3S, PLAIN, "", "k3s", id="k3s"),
+        pytest.param(f"{K3S}.zip", zipped({K3S: PLAIN}), "zip", "k3s", id="k3s, compressed"),
+        pytest.param("backup.zip", zipped({K3S: PLAIN}), "zip", "k3s", id="k3s, renamed"),
+        pytest.param(f"{ISO}_etcd.zip", zipped(WITH_STATE), "zip", "rke", id="rke"),
+        pytest.param("snapshot_2023-08-20_100000.db", PLAIN, "", "openshift", id="OpenShift"),
+        pytest.param(f"{GARDENER}.gz", GZIPPED, "gzip", "etcd-backup-restore", id="Gardener"),
+        pytest.param(f"{GARDENER}.zlib", zlib.compress(PLAIN), "zlib", "etcd-backup-restore", id="Gardener with zlib"),
+        pytest.param(f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), "age,zstd", "talos", id="talos-backup"),
+        pytest.param("x.gz.zst", zstd(GZIPPED), "zstd,gzip", "etcd", id="packed twice by hand"),
+        pytest.param(
+            "x.gz", gzip.compress(tarred(WITH_CHECKSUM), mtime=0), "gzip,tar", "etcd", id="the only database of a tar"
+        ),
+        pytest.param(
+            "x.gz", gzip.compress(zipped(WITH_CHECKSUM), mtime=0), "gzip,zip", "etcd", id="the only database of a zip"
+        ),
+        pytest.param(K3S, PLAIN + b"\n", "padded", "k3s", id="a newline behind it"),
+        pytest.param(K3S, PLAIN + b"\r\n", "padded", "k3s", id="a line end of Windows behind it"),
+        pytest.param(K3S, PLAIN + b"\x1a", "padded", "k3s", id="Ctrl-Z behind it"),
+        pytest.param(K3S, PLAIN + b"Snapshot saved at etcd.db\n", "padded", "k3s", id="a message behind it"),
+        pytest.param(K3S, PLAIN + bytes(512), "padded", "k3s", id="a block of zeros behind it"),
+        pytest.param(K3S, PLAIN + bytes(2 << 20), "padded", "k3s", id="filled up by a tape"),
+        pytest.param(K3S, PLAIN + b"\xff" * 4064, "padded", "k3s", id="filled up by flash memory"),
+        pytest.param(K3S, FORM % PLAIN, "framed", "k3s", id="in an uploaded form"),
+        pytest.param(K3S, FORM % GZIPPED, "framed,gzip", "k3s", id="compressed in a form"),
+        pytest.param(
+            K3S, b"HTTP/1.1 200 OK\r\nServer: x\r\n\r\n" + GZIPPED, "framed,gzip", "k3s", id="in an HTTP answer"
+        ),
+        pytest.param(K3S, b'Defaulted container "etcd"\n' + PLAIN, "framed", "k3s", id="behind a note of kubectl"),
+        pytest.param(K3S, GZIPPED + b"\r\n", "gzip", "k3s", id="a newline behind gzip"),
+        pytest.param(K3S, bz2.compress(PLAIN) + b"\r\n", "bzip2", "k3s", id="a newline behind bzip2"),
+        pytest.param(K3S, lzma.compress(PLAIN, preset=0) + b"\r\n", "xz", "k3s", id="a newline behind xz"),
+        pytest.param(K3S, zlib.compress(PLAIN) + b"\r\n", "zlib", "k3s", id="a newline behind zlib"),
+        pytest.param(K3S, zstd(PLAIN) + b"\r\n", "zstd", "k3s", id="a newline behind zstd"),
+    ],
+)
 def test_same_database_arrives_proven(world: ImportWorld, name: str, body: bytes, layers: str, platform: str) -> None:
     """The file is only read: Rancher once truncated the backup that it restored from (rancher #18599)."""
     file = world.file(body, name)
@@ -154,22 +162,33 @@ def with_lease() -> bytes:
     return database.to_bytes()
 
 
-TIMES = {
-    "Unix seconds in the name": (K3S, PLAIN, TAKEN, "name", ""),
-    "a name with suffixes": (f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), TAKEN, "name", ""),
-    "a name without a zone": ("snapshot_2023-08-20_100000.db", PLAIN, TAKEN, "name", "UTC"),
-    "a name that warns": ("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", PLAIN, TAKEN, "name", "--force"),
-    "a name that is ahead": ("etcd-2026-08-20T12:00:09Z.db", PLAIN, NOON, "present", "future"),
-    "the name inside a renamed archive": ("backup.zip", zipped({K3S: PLAIN}), TAKEN, "name", ""),
-    "not the day of packing": ("for-2026-08-20T11:00:00Z.tar", tarred({f"etcd-{ISO}.db": PLAIN}), TAKEN, "name", ""),
-    "the newest Lease": ("backup.db", with_lease(), TAKEN, "database", ""),
-    "what tar remembers": ("backup.tar", tarred({"etcd.db": PLAIN}, written_at=UNIX), TAKEN, "file", ""),
-    "what gzip remembers": ("backup.gz", gzip.compress(PLAIN, mtime=UNIX), TAKEN, "file", ""),
-    "else the date of the file": ("backup.db", PLAIN, COPIED, "file", "modification time"),
-}
-
-
-@rows("name, body, at, origin, warning", TIMES)
+@pytest.mark.parametrize(
+    ("name", "body", "at", "origin", "warning"),
+    [
+        pytest.param(K3S, PLAIN, TAKEN, "name", "", id="Unix seconds in the name"),
+        pytest.param(f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), TAKEN, "name", "", id="a name with suffixes"),
+        pytest.param("snapshot_2023-08-20_100000.db", PLAIN, TAKEN, "name", "UTC", id="a name without a zone"),
+        pytest.param(
+            "snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", PLAIN, TAKEN, "name", "--force", id="a name that warns"
+        ),
+        pytest.param("etcd-2026-08-20T12:00:09Z.db", PLAIN, NOON, "present", "future", id="a name that is ahead"),
+        pytest.param("backup.zip", zipped({K3S: PLAIN}), TAKEN, "name", "", id="the name inside a renamed archive"),
+        pytest.param(
+            "for-2026-08-20T11:00:00Z.tar",
+            tarred({f"etcd-{ISO}.db": PLAIN}),
+            TAKEN,
+            "name",
+            "",
+            id="not the day of packing",
+        ),
+        pytest.param("backup.db", with_lease(), TAKEN, "database", "", id="the newest Lease"),
+        pytest.param(
+            "backup.tar", tarred({"etcd.db": PLAIN}, written_at=UNIX), TAKEN, "file", "", id="what tar remembers"
+        ),
+        pytest.param("backup.gz", gzip.compress(PLAIN, mtime=UNIX), TAKEN, "file", "", id="what gzip remembers"),
+        pytest.param("backup.db", PLAIN, COPIED, "file", "modification time", id="else the date of the file"),
+    ],
+)
 def test_time_is_told_by(world: ImportWorld, name: str, body: bytes, at: datetime, origin: str, warning: str) -> None:
     outcome = world.import_file(world.file(body, name))
 
@@ -235,7 +254,14 @@ def test_database_without_a_trailer_gets_one(world: ImportWorld) -> None:
     assert "appended" in outcome.snapshot.verifications[1].detail
 
 
-@rows("body", {"a snapshot": PLAIN, "a database": RAW, "one that grew ahead of its pages": RAW + bytes(16 << 10)})
+@pytest.mark.parametrize(
+    "body",
+    [
+        pytest.param(PLAIN, id="a snapshot"),
+        pytest.param(RAW, id="a database"),
+        pytest.param(RAW + bytes(16 << 10), id="one that grew ahead of its pages"),
+    ],
+)
 def test_what_was_imported_verifies_from_the_store(world: ImportWorld, body: bytes) -> None:
     outcome = world.import_file(world.file(body))
 
@@ -246,13 +272,13 @@ def test_what_was_imported_verifies_from_the_store(world: ImportWorld, body: byt
     assert verified.snapshot.level is VerificationLevel.INTACT
 
 
-OBJECTS = {
-    "the name tells the time": (f"talos/prod-{ISO}.snap.zst", zstd(PLAIN), "talos"),
-    "the folder tells the time": (f"backups/etcd/main/{ISO}-001038/etcd.backup.gz", GZIPPED, "kops"),
-}
-
-
-@rows("key, body, platform", OBJECTS)
+@pytest.mark.parametrize(
+    ("key", "body", "platform"),
+    [
+        pytest.param(f"talos/prod-{ISO}.snap.zst", zstd(PLAIN), "talos", id="the name tells the time"),
+        pytest.param(f"backups/etcd/main/{ISO}-001038/etcd.backup.gz", GZIPPED, "kops", id="the folder tells the time"),
+    ],
+)
 def test_object_of_the_store_is_imported_and_stays(world: ImportWorld, key: str, body: bytes, platform: str) -> None:
     with pytest.raises(errors.ObjectMissing):
         world.import_object(key)
@@ -274,48 +300,61 @@ def test_members_that_the_cluster_never_had_are_a_warning(world: ImportWorld) ->
 
 
 WRAPPED = {"gzip": GZIPPED, "zstd": zstd(PLAIN), "age": encrypted(PLAIN), "zip": zipped({"db": PLAIN})}
-DAMAGED = {
-    "a bit in a page": flipped(PLAIN, MIDDLE),
-    "a bit in the trailer": flipped(PLAIN, -1),
-    "a page is missing": PLAIN[:-4096],
-    "half is missing": PLAIN[:MIDDLE],
-    "the trailer is cut": PLAIN[:-31],
-    "the first page is zeros": bytes(4096) + PLAIN[4096:],
-    "all but the first pages are zeros": PLAIN[:8192].ljust(len(PLAIN), b"\0"),
-    "a script appended a second snapshot": PLAIN * 2,
-    "zeros fill up the page of a wrong trailer": flipped(PLAIN, -40) + bytes(4064),
-    "ones fill up the page of a wrong trailer": flipped(PLAIN, -40) + b"\xff" * 4064,
-    "a zip lies about its size": struct.pack("<I", 4096).join(WRAPPED["zip"].rsplit(struct.pack("<I", len(PLAIN)), 1)),
-    **{f"{layer} was cut": body[:-100] for layer, body in WRAPPED.items()},
-}
 
 
-@rows("body", DAMAGED)
+@pytest.mark.parametrize(
+    "body",
+    [
+        pytest.param(flipped(PLAIN, MIDDLE), id="a bit in a page"),
+        pytest.param(flipped(PLAIN, -1), id="a bit in the trailer"),
+        pytest.param(PLAIN[:-4096], id="a page is missing"),
+        pytest.param(PLAIN[:MIDDLE], id="half is missing"),
+        pytest.param(PLAIN[:-31], id="the trailer is cut"),
+        pytest.param(bytes(4096) + PLAIN[4096:], id="the first page is zeros"),
+        pytest.param(PLAIN[:8192].ljust(len(PLAIN), b"\0"), id="all but the first pages are zeros"),
+        pytest.param(PLAIN * 2, id="a script appended a second snapshot"),
+        pytest.param(flipped(PLAIN, -40) + bytes(4064), id="zeros fill up the page of a wrong trailer"),
+        pytest.param(flipped(PLAIN, -40) + b"\xff" * 4064, id="ones fill up the page of a wrong trailer"),
+        pytest.param(
+            struct.pack("<I", 4096).join(WRAPPED["zip"].rsplit(struct.pack("<I", len(PLAIN)), 1)),
+            id="a zip lies about its size",
+        ),
+        *[pytest.param(body[:-100], id=f"{layer} was cut") for layer, body in WRAPPED.items()],
+    ],
+)
 def test_damaged_file_is_refused(world: ImportWorld, body: bytes) -> None:
     world.refuses(world.file(body), SnapshotDamaged)
 
 
-NO_DATABASES = {
-    "nothing": ("empty.db", b"", "empty"),
-    "a delta, compressed": (f"{DELTA}.gz", gzip.compress(b'[{"etcdEvent":{}}]'), "delta snapshot"),
-    "a delta, by its name": (DELTA, b"\1\2\3\4", "delta snapshot"),
-    "LZW, by its name": (f"{GARDENER}.Z", b"\1\2\3\4\5" * 99, "LZW"),
-    "a raft snapshot": ("0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot"),
-    "a zip of other files": ("two.zip", zipped({"a": b"1", "b": b"2"}), "2 files"),
-    "a zip of two databases": ("two.zip", zipped({"a.db": PLAIN, "b.db": PLAIN}), "2 files"),
-    "a tar of two databases": ("two.tar", tarred({"a.db": PLAIN, "b.db": PLAIN}), "2 files"),
-    "an empty zip": ("none.zip", zipped({}), "0 files"),
-    "too many envelopes": ("deep.zst", zstd(zstd(zstd(zstd(zstd(b"x"))))), "layers"),
-    "a text in an envelope": (
-        "inside.zst",
-        zstd(b"nothing but a text"),
-        "the file is not an etcd snapshot: it is a text file (inside zstd)",
-    ),
-    "an encrypted file": ("etcd.db.enc", b"Salted__" + bytes(range(64)), "cannot read the file as an etcd snapshot"),
-}
-
-
-@rows("name, body, words", NO_DATABASES)
+@pytest.mark.parametrize(
+    ("name", "body", "words"),
+    [
+        pytest.param("empty.db", b"", "empty", id="nothing"),
+        pytest.param(f"{DELTA}.gz", gzip.compress(b'[{"etcdEvent":{}}]'), "delta snapshot", id="a delta, compressed"),
+        pytest.param(DELTA, b"\1\2\3\4", "delta snapshot", id="a delta, by its name"),
+        pytest.param(f"{GARDENER}.Z", b"\1\2\3\4\5" * 99, "LZW", id="LZW, by its name"),
+        pytest.param(
+            "0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot", id="a raft snapshot"
+        ),
+        pytest.param("two.zip", zipped({"a": b"1", "b": b"2"}), "2 files", id="a zip of other files"),
+        pytest.param("two.zip", zipped({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a zip of two databases"),
+        pytest.param("two.tar", tarred({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a tar of two databases"),
+        pytest.param("none.zip", zipped({}), "0 files", id="an empty zip"),
+        pytest.param("deep.zst", zstd(zstd(zstd(zstd(zstd(b"x"))))), "layers", id="too many envelopes"),
+        pytest.param(
+            "inside.zst",
+            zstd(b"nothing but a text"),
+            "the file is not an etcd snapshot: it is a text file (inside zstd)",
+            id="a text in an envelope",
+        ),
+        pytest.param(
+            "etcd.db.enc",
+            b"Salted__" + bytes(range(64)),
+            "cannot read the file as an etcd snapshot",
+            id="an encrypted file",
+        ),
+    ],
+)
 def test_other_file_is_refused_with_its_name_and_advice(world: ImportWorld, name: str, body: bytes, words: str) -> None:
     error = world.refuses(world.file(body, name), UnsupportedFormat)
 
@@ -397,18 +436,22 @@ def test_status_describes_a_snapshot_in_any_envelope(world: ImportWorld) -> None
     assert (wrapped.layers, wrapped.examination, world.scratch.left_behind) == (("zstd", "gzip"), found, [])
 
 
-STATES = {
-    "a part file may be whole": ("backup.db.part", PLAIN, FileFormat.SNAPSHOT, True, True),
-    "a name of a log is not believed": (f"{0:016}-{0:016}.wal", PLAIN, FileFormat.SNAPSHOT, True, True),
-    "nor one of gzip": ("backup.db.gz", PLAIN, FileFormat.SNAPSHOT, True, True),
-    "nor one of a delta": (DELTA, PLAIN, FileFormat.SNAPSHOT, True, True),
-    "a raw database needs --skip-hash-check": ("db", RAW, FileFormat.DATABASE, True, False),
-    "a bit flipped": ("backup.db", flipped(PLAIN, MIDDLE), FileFormat.SNAPSHOT, False, False),
-    "a part of the trailer is lost": ("backup.db", PLAIN[:-5], FileFormat.TRUNCATED_DATABASE, False, False),
-}
-
-
-@rows("name, body, kind, intact, restorable", STATES)
+@pytest.mark.parametrize(
+    ("name", "body", "kind", "intact", "restorable"),
+    [
+        pytest.param("backup.db.part", PLAIN, FileFormat.SNAPSHOT, True, True, id="a part file may be whole"),
+        pytest.param(
+            f"{0:016}-{0:016}.wal", PLAIN, FileFormat.SNAPSHOT, True, True, id="a name of a log is not believed"
+        ),
+        pytest.param("backup.db.gz", PLAIN, FileFormat.SNAPSHOT, True, True, id="nor one of gzip"),
+        pytest.param(DELTA, PLAIN, FileFormat.SNAPSHOT, True, True, id="nor one of a delta"),
+        pytest.param("db", RAW, FileFormat.DATABASE, True, False, id="a raw database needs --skip-hash-check"),
+        pytest.param("backup.db", flipped(PLAIN, MIDDLE), FileFormat.SNAPSHOT, False, False, id="a bit flipped"),
+        pytest.param(
+            "backup.db", PLAIN[:-5], FileFormat.TRUNCATED_DATABASE, False, False, id="a part of the trailer is lost"
+        ),
+    ],
+)
 def test_status(world: ImportWorld, name: str, body: bytes, kind: FileFormat, intact: bool, restorable: bool) -> None:
     found = world.inspect(world.file(body, name))
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.domain.etcd_version import EtcdVersion
@@ -41,7 +42,6 @@ from fakes.restorer import FakeRestorer
 from fakes.throwaway_member import FakeMemberHost
 from real.peers.age_plugin import bech32
 from rows import bend, rows
-from scenarios.world import World
 
 
 class FakeProgram:
@@ -69,7 +69,7 @@ class FakeProgram:
         self.fault = ToolFailed("is for arm64")
 
 
-class KitWorld(World):
+class KitWorld(FakeEnvironment):
     """A store with one proven snapshot, a kit of it in `kit`, and everything that a check talks to."""
 
     def __init__(self, directory: Path) -> None:

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from builders.operator import OperatorHarness
 from etcd_dr.adapters.webhook_payloads import slack_body
 from etcd_dr.config.cluster import SnapshotSection, TripwireSection
 from etcd_dr.domain.findings import Finding
@@ -27,7 +28,6 @@ from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.errors import AccessDenied, ObjectLocked, StoreError
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.snapshots.removal import unpin_snapshot
-from scenarios.operator_world import OperatorWorld
 
 
 def numbered(prefix: bytes, count: int = 100) -> list[bytes]:
@@ -37,7 +37,7 @@ def numbered(prefix: bytes, count: int = 100) -> list[bytes]:
 ROUTES = numbered(b"/apisix/routes/")
 
 
-class MonitoredEtcd(OperatorWorld):
+class MonitoredEtcd(OperatorHarness):
     """An initially empty etcd, and an operator that encrypts its snapshots and keeps only the last one."""
 
     def __init__(self, directory: Path) -> None:

@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.cluster import Member
 from fakes.etcd import named_member
-from scenarios.world import World
 
 OLD = named_member("old").row
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path, keys=10)
+def world(tmp_path: Path) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, keys=10)
 
 
-def keep(world: World, *members: Member, voters: tuple[Member, ...] = ()) -> None:
+def keep(world: FakeEnvironment, *members: Member, voters: tuple[Member, ...] = ()) -> None:
     """Let the members' databases have this list, and raft's voters where any are named; the rest are learners."""
     world.database.members = members
     learners = [member.id for member in members if member not in voters]
@@ -27,11 +27,11 @@ def keep(world: World, *members: Member, voters: tuple[Member, ...] = ()) -> Non
     world.share(world.database)
 
 
-def listed(world: World) -> tuple[Member, ...]:
+def listed(world: FakeEnvironment) -> tuple[Member, ...]:
     return tuple(member.row for member in world.cluster.members)
 
 
-def test_removed_member_is_named_with_the_cure(world: World) -> None:
+def test_removed_member_is_named_with_the_cure(world: FakeEnvironment) -> None:
     """It is back with the upgrade to 3.6, so the snapshot says so, and keeps it."""
     keep(world, *listed(world), OLD)
 
@@ -42,7 +42,7 @@ def test_removed_member_is_named_with_the_cure(world: World) -> None:
     assert [warning for warning in outcome.warnings if "old" in warning and "3.5.26" in warning]
 
 
-def test_member_that_is_added_meanwhile_is_not_taken_for_a_removed_one(world: World) -> None:
+def test_member_that_is_added_meanwhile_is_not_taken_for_a_removed_one(world: FakeEnvironment) -> None:
     """It joins between the member list and the file."""
     keep(world, *listed(world), OLD)
 
@@ -55,7 +55,7 @@ def test_member_that_is_added_meanwhile_is_not_taken_for_a_removed_one(world: Wo
     assert world.take().snapshot.manifest.database.misrecorded == ()
 
 
-def test_topology_has_the_votes_that_raft_counts(world: World) -> None:
+def test_topology_has_the_votes_that_raft_counts(world: FakeEnvironment) -> None:
     """A plan without any live member begins with it. A sound list brings no warning."""
     *voters, learner = listed(world)
     keep(world, *voters, learner, voters=listed(world))
@@ -68,7 +68,7 @@ def test_topology_has_the_votes_that_raft_counts(world: World) -> None:
     assert (sound.snapshot.manifest.database.misrecorded, sound.warnings) == ((), ())
 
 
-def test_promoted_member_that_stays_a_learner_in_the_database_votes(world: World) -> None:
+def test_promoted_member_that_stays_a_learner_in_the_database_votes(world: FakeEnvironment) -> None:
     """Up to 3.5 that harms nobody: it is kept for whoever plans an upgrade, and no run is warned of it."""
     *others, promoted = listed(world)
     keep(world, *others, replace(promoted, is_learner=True), voters=(*others, replace(promoted, is_learner=True)))
@@ -81,7 +81,7 @@ def test_promoted_member_that_stays_a_learner_in_the_database_votes(world: World
     assert outcome.warnings == ()
 
 
-def test_open_downgrade_is_told_with_its_end(world: World) -> None:
+def test_open_downgrade_is_told_with_its_end(world: FakeEnvironment) -> None:
     """No etcd 3.5 starts on what is restored from this snapshot."""
     world.database.downgrade_to = "3.4.0"
     world.share(world.database)

@@ -16,7 +16,6 @@ from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import ProofFailed, SnapshotDamaged, SnapshotNotFound, UsageError
 from fakes.changes import RecordedLog
-from rows import rows
 from scenarios.moments_world import SECOND, RecordedWorld
 
 
@@ -133,15 +132,25 @@ def test_list_says_of_which_time_every_moment_can_be_had(world: RecordedWorld) -
     assert listed.document["changes"] == {"is_recorded": False, "covered": [covered]}
 
 
-NOT_COVERED = {
-    "before all": ("2026-08-20T03:00:00Z", SnapshotNotFound.exit_status, "point in time is --at 2026-08-20T03:01:00Z"),
-    "behind the end of the log": ("2026-08-20T03:02:00Z", 0, "Using 2026-08-20T03:01:20Z, which is 40 s earlier"),
-    "in the future": ("2099-01-01T00:00:00Z", UsageError.exit_status, "--at 2026-08-20T03:01:20Z"),
-    "a time of day": ("00:00", 0, "(assuming UTC, today)"),
-}
-
-
-@rows("moment, status, said", NOT_COVERED)
+@pytest.mark.parametrize(
+    ("moment", "status", "said"),
+    [
+        pytest.param(
+            "2026-08-20T03:00:00Z",
+            SnapshotNotFound.exit_status,
+            "point in time is --at 2026-08-20T03:01:00Z",
+            id="before all",
+        ),
+        pytest.param(
+            "2026-08-20T03:02:00Z",
+            0,
+            "Using 2026-08-20T03:01:20Z, which is 40 s earlier",
+            id="behind the end of the log",
+        ),
+        pytest.param("2099-01-01T00:00:00Z", UsageError.exit_status, "--at 2026-08-20T03:01:20Z", id="in the future"),
+        pytest.param("00:00", 0, "(assuming UTC, today)", id="a time of day"),
+    ],
+)
 def test_moment_that_is_not_covered_is_answered(world: RecordedWorld, moment: str, status: int, said: str) -> None:
     done = world.run("snapshot", "show", "--at", moment)
 

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.errors import ConfigError, NoUsableMember, SnapshotNotFound, UsageError
 from fakes.etcd_database import EtcdDatabase
 from fakes.etcd_history import EtcdHistory
 from fakes.objects import entry, file_of
 from rows import rows
-from scenarios.command_line import CommandLine
 
 KUBECONFIG = """
 apiVersion: v1
@@ -87,16 +87,16 @@ def test_command_is_answered(cli: CommandLine, words: str, status: int, said: st
     assert re.search(said, done.err), done.err
 
 
-LISTS = {
-    "-n several times": ("-n shop -n cart --kind cm", ["web"]),
-    "-A means all": ("-n cart -A --kind cm", ["web"]),
-    "another namespace": ("-n cart --kind cm", []),
-    "a namespace that is not there": ("-n shpo", []),
-    "deletions, and not what is alive": ("--deleted", ["lost"]),
-}
-
-
-@rows("words, names", LISTS)
+@pytest.mark.parametrize(
+    ("words", "names"),
+    [
+        pytest.param("-n shop -n cart --kind cm", ["web"], id="-n several times"),
+        pytest.param("-n cart -A --kind cm", ["web"], id="-A means all"),
+        pytest.param("-n cart --kind cm", [], id="another namespace"),
+        pytest.param("-n shpo", [], id="a namespace that is not there"),
+        pytest.param("--deleted", ["lost"], id="deletions, and not what is alive"),
+    ],
+)
 def test_list_has_what_is_asked_for(cli: CommandLine, words: str, names: list[str]) -> None:
     done = cli("objects", "list", *words.split(), "--from", "etcd.db", "-o", "json")
 
@@ -142,7 +142,7 @@ def test_history_of_a_file_has_its_deletions(cli: CommandLine) -> None:
     assert [each["is_deletion"] for each in versions] == [True, False]
 
 
-@rows("is_stored", {"of a file": False, "of a store": True})
+@pytest.mark.parametrize("is_stored", [pytest.param(False, id="of a file"), pytest.param(True, id="of a store")])
 def test_every_version_that_history_lists_can_be_shown(cli: CommandLine, is_stored: bool) -> None:
     """Also the one that was there when etcd was compacted, which is older than that. A bad edit is undone so."""
     database = EtcdDatabase()

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from builders.object_restore import CONFIGS, NAMESPACE, SECRET, ObjectRestoreHarness, not_created
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreResult, PlannedObject
 from etcd_dr.domain.objects.readable import FieldChange
 from etcd_dr.domain.objects.resources import ApiResource
@@ -21,7 +22,6 @@ from etcd_dr.workflows.objects.restore import ExecutedRestore, execute_confirmed
 from fakes.object_server import FakeObjectServer
 from fakes.objects import found, owned, read
 from rows import bend, rows
-from scenarios.objects_world import CONFIGS, NAMESPACE, SECRET, ObjectsWorld, not_created
 
 RUN, RUNS = "example.com/v1 Run", "serve 'example.com/v1 Run' runs is_namespaced=True has_status=True"
 FINISHED = found(RUN, status={"phase": "Succeeded"})
@@ -36,7 +36,9 @@ DENIED = {
 
 
 @rows("orders, actions", DENIED)
-def test_what_may_not_be_read_takes_nothing_from_the_rest(world: ObjectsWorld, orders: str, actions: str) -> None:
+def test_what_may_not_be_read_takes_nothing_from_the_rest(
+    world: ObjectRestoreHarness, orders: str, actions: str
+) -> None:
     world.restore(NAMESPACE)
 
     plan = bend(world, orders).plan(NAMESPACE, CONFIGS[0], SECRET)
@@ -45,7 +47,7 @@ def test_what_may_not_be_read_takes_nothing_from_the_rest(world: ObjectsWorld, o
     assert not_created(world.carry_out(plan)) == ""
 
 
-def test_webhook_that_fails_in_the_plan_takes_nothing_from_the_others(world: ObjectsWorld) -> None:
+def test_webhook_that_fails_in_the_plan_takes_nothing_from_the_others(world: ObjectRestoreHarness) -> None:
     """What still exists cannot be compared; what is missing can be created, perhaps the webhook's own workload."""
     world.restore(CONFIGS[0])
 
@@ -53,7 +55,7 @@ def test_webhook_that_fails_in_the_plan_takes_nothing_from_the_others(world: Obj
 
 
 @rows("forbidden", {"in one list": "get", "one by one by who may not list": "list"})
-def test_many_objects_are_asked_for(world: ObjectsWorld, forbidden: str) -> None:
+def test_many_objects_are_asked_for(world: ObjectRestoreHarness, forbidden: str) -> None:
     """One by one, thousands take a minute."""
     many = [found(f"ConfigMap/n{number}", data={"x": "1"}) for number in range(60)]
     world.restore(*many[1:])
@@ -65,7 +67,7 @@ def test_many_objects_are_asked_for(world: ObjectsWorld, forbidden: str) -> None
 
 
 @pytest.mark.parametrize(("strategy", "action"), [("None", "create"), ("Webhook", "refused")])
-def test_old_version_is_not_sent_half_understood(world: ObjectsWorld, strategy: str, action: str) -> None:
+def test_old_version_is_not_sent_half_understood(world: ObjectRestoreHarness, strategy: str, action: str) -> None:
     """Where a webhook translates, versions have other fields, and the server drops those that it does not know."""
     bend(world, "serve_definitions; serve Widget widgets").make(DEFINITION, spec={"conversion": {"strategy": strategy}})
 
@@ -73,7 +75,7 @@ def test_old_version_is_not_sent_half_understood(world: ObjectsWorld, strategy: 
 
 
 @rows("orders", {"served": RUNS, "after its definition": ""})
-def test_finished_work_waits_for_a_word(world: ObjectsWorld, orders: str) -> None:
+def test_finished_work_waits_for_a_word(world: ObjectRestoreHarness, orders: str) -> None:
     bend(world, f"serve_definitions; {orders}")
     definition = found("CustomResourceDefinition/runs.example.com")
 
@@ -88,13 +90,13 @@ def test_finished_work_waits_for_a_word(world: ObjectsWorld, orders: str) -> Non
     assert allowed.action is ObjectAction.CREATE
 
 
-def test_finished_work_that_is_there_needs_no_word(world: ObjectsWorld) -> None:
+def test_finished_work_that_is_there_needs_no_word(world: ObjectRestoreHarness) -> None:
     [planned] = bend(world, f"{RUNS}; make Namespace/shop; make '{RUN}'").plan(FINISHED)
 
     assert (planned.action, planned.needs_user_action) == (ObjectAction.EQUAL, False)
 
 
-def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: ObjectsWorld) -> None:
+def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: ObjectRestoreHarness) -> None:
     """What differs and was not meant is none of it."""
     claim = found("PersistentVolumeClaim", spec={"storageClassName": "fast"})
     world.restore(claim)
@@ -106,7 +108,7 @@ def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: Obj
     assert (left.action, left.needs_user_action) == (ObjectAction.CHANGED, False)
 
 
-def test_encrypted_object_is_left_out_only_where_it_is_missing_or_named(world: ObjectsWorld) -> None:
+def test_encrypted_object_is_left_out_only_where_it_is_missing_or_named(world: ObjectRestoreHarness) -> None:
     sealed = read(b"/registry/secrets/shop/a", b"k8s:enc:aescbc:v1:key1:x")
     [_, missing] = world.plan(sealed)
     world.restore(SECRET)
@@ -116,7 +118,7 @@ def test_encrypted_object_is_left_out_only_where_it_is_missing_or_named(world: O
     assert [each.needs_user_action for each in (missing, there, named)] == [True, False, True]
 
 
-def test_only_what_is_named_itself_gets_its_old_state(world: ObjectsWorld) -> None:
+def test_only_what_is_named_itself_gets_its_old_state(world: ObjectRestoreHarness) -> None:
     """Whoever names a namespace has not named what is in it, and a name may be that of several objects."""
     world.restore(*CONFIGS)
     for name in "abc":
@@ -144,7 +146,9 @@ REPLACED = {
 
 
 @rows("orders, outcome", REPLACED)
-def test_replacement_is_shown_and_does_not_delete(world: ObjectsWorld, orders: str, outcome: ObjectOutcome) -> None:
+def test_replacement_is_shown_and_does_not_delete(
+    world: ObjectRestoreHarness, orders: str, outcome: ObjectOutcome
+) -> None:
     world.restore(SECRET)
     asked = world.planned(OTHER_TYPE, puts_back=True)
     plan = world.plan(OTHER_TYPE, puts_back=True, allowed=RestoreApproval.REPLACE)
@@ -155,7 +159,9 @@ def test_replacement_is_shown_and_does_not_delete(world: ObjectsWorld, orders: s
 
 
 @pytest.mark.parametrize(("is_asked_for", "outcome"), [(True, "changed-since"), (False, "exists")])
-def test_object_that_was_made_meanwhile_is_left_alone(world: ObjectsWorld, is_asked_for: bool, outcome: str) -> None:
+def test_object_that_was_made_meanwhile_is_left_alone(
+    world: ObjectRestoreHarness, is_asked_for: bool, outcome: str
+) -> None:
     """Whoever wants the old state is told that they do not have it; others have what they wanted."""
     plan = bend(world, "make Namespace/shop").plan(*CONFIGS, puts_back=is_asked_for)
     world.make("ConfigMap/a", data={"x": "other"})
@@ -173,7 +179,7 @@ def test_object_that_was_made_meanwhile_is_left_alone(world: ObjectsWorld, is_as
     assert world.live("ConfigMap/a")["data"] == {"x": "other"}
 
 
-class EditedWorld(ObjectsWorld):
+class EditedWorld(ObjectRestoreHarness):
     """All is there, and the ConfigMap `a` was changed since. `shown` is what each later question showed."""
 
     def __init__(self) -> None:
@@ -297,7 +303,7 @@ def test_what_was_named_and_not_found_is_told(
     orders: str, wanted: ObjectSelector, is_undo: bool, unmet: UnmatchedSelectors
 ) -> None:
     """Else a person takes the rest for all of it."""
-    world = bend(ObjectsWorld(), f"make Namespace/shop; make Secret; {orders}")
+    world = bend(ObjectRestoreHarness(), f"make Namespace/shop; make Secret; {orders}")
 
     assert find_unmatched(MatchedObjects(tuple(CONFIGS)), wanted, server=world.server, is_undo=is_undo) == unmet
 
@@ -312,7 +318,7 @@ EVERYTHING = [
 ]
 
 
-def kept_away(world: ObjectsWorld, wanted: ObjectSelector, *objects: StoredObject) -> dict[str, list[str]]:
+def kept_away(world: ObjectRestoreHarness, wanted: ObjectSelector, *objects: StoredObject) -> dict[str, list[str]]:
     def find(wanted: ObjectSelector) -> MatchedObjects:
         return MatchedObjects(tuple(filter(wanted.matches, EVERYTHING)))
 
@@ -322,7 +328,9 @@ def kept_away(world: ObjectsWorld, wanted: ObjectSelector, *objects: StoredObjec
     return {name: [str(each.identity) for each in objects] for name, objects in missing.items()}
 
 
-def test_what_a_label_does_not_bring_back_with_its_namespace_or_definition_is_named(world: ObjectsWorld) -> None:
+def test_what_a_label_does_not_bring_back_with_its_namespace_or_definition_is_named(
+    world: ObjectRestoreHarness,
+) -> None:
     """Until it is there; not what comes by itself, or what somebody deleted in a namespace that never went."""
     missing = {"namespace/shop": ["configmap/settings"], "crd/widgets.example.com": ["widget/w"]}
     bend(world, "serve_definitions; make Namespace/elsewhere")

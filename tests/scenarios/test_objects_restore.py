@@ -1,6 +1,6 @@
 """Restores of single objects through an API that fails or is slow: nothing is lost unsaid, nothing is made twice.
 
-A trouble in a row is an order of `ObjectsWorld`: `fail TROUBLE CALL KIND`.
+A trouble in a row is an order of `ObjectRestoreHarness`: `fail TROUBLE CALL KIND`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from builders.object_restore import CONFIGS, NAMESPACE, SECRET, ObjectRestoreHarness, not_created
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
 from etcd_dr.domain.objects.resources import ApiResource
@@ -25,7 +26,6 @@ from fakes.object_server import managed
 from fakes.objects import found, owned, owner
 from fakes.stored_objects import document_of
 from rows import bend, rows
-from scenarios.objects_world import CONFIGS, NAMESPACE, SECRET, ObjectsWorld, not_created
 
 PRIORITY = found("PriorityClass/high", value=1000)
 POD = found("Pod/web", spec={"containers": [{"name": "web"}], "priorityClassName": "high"})
@@ -35,7 +35,7 @@ DEFINITION = "CustomResourceDefinition/widgets.example.com"
 SECONDS = 60.0
 
 
-def test_deleted_namespace_comes_back_once(world: ObjectsWorld) -> None:
+def test_deleted_namespace_comes_back_once(world: ObjectRestoreHarness) -> None:
     assert set(world.restore(*CONFIGS, SECRET).values()) == {ObjectOutcome.CREATED}
     written = list(world.server.written)
 
@@ -45,7 +45,9 @@ def test_deleted_namespace_comes_back_once(world: ObjectsWorld) -> None:
 
 
 @rows("is_late", {"request lost": False, "answer lost": True})
-def test_api_that_vanishes_in_the_middle_is_told_and_the_rest_comes_later(world: ObjectsWorld, is_late: bool) -> None:
+def test_api_that_vanishes_in_the_middle_is_told_and_the_rest_comes_later(
+    world: ObjectRestoreHarness, is_late: bool
+) -> None:
     world.after_writes(2, lambda: world.fail("gone", "create", is_late=is_late))
 
     with pytest.raises(ApiUnreachable):
@@ -59,7 +61,7 @@ def test_api_that_vanishes_in_the_middle_is_told_and_the_rest_comes_later(world:
     assert {place: world.server.objects[place] for place in made} == made
 
 
-def test_stopped_restore_goes_on_where_it_was(world: ObjectsWorld) -> None:
+def test_stopped_restore_goes_on_where_it_was(world: ObjectRestoreHarness) -> None:
     world.after_writes(2, lambda: world.cancellation.cancel("SIGINT"))
 
     with pytest.raises(Cancelled):
@@ -83,7 +85,7 @@ PASSING = {
 
 
 @rows("trouble, told", PASSING)
-def test_trouble_that_passes_is_waited_for(world: ObjectsWorld, trouble: str, told: str) -> None:
+def test_trouble_that_passes_is_waited_for(world: ObjectRestoreHarness, trouble: str, told: str) -> None:
     plan = bend(world, "make Namespace/shop").plan(*CONFIGS, PRIORITY, POD)
 
     assert not_created(bend(world, trouble).carry_out(plan)) == ""
@@ -102,7 +104,7 @@ LASTING = {
 @rows("trouble, result, detail", LASTING)
 def test_trouble_of_one_object_is_named_and_the_rest_comes(trouble: str, result: str, detail: str) -> None:
     """Only what may pass is waited for."""
-    world = bend(ObjectsWorld(), trouble)
+    world = bend(ObjectRestoreHarness(), trouble)
     begun = world.clock.monotonic()
 
     results = world.carry_out(world.plan(CONFIGS[0], SECRET, POD, found("ServiceAccount")))
@@ -112,7 +114,7 @@ def test_trouble_of_one_object_is_named_and_the_rest_comes(trouble: str, result:
     assert (world.clock.monotonic() > begun) == bool(world.told) == result.startswith("waits")
 
 
-def test_account_that_came_with_its_namespace_gets_its_pull_secrets_and_labels(world: ObjectsWorld) -> None:
+def test_account_that_came_with_its_namespace_gets_its_pull_secrets_and_labels(world: ObjectRestoreHarness) -> None:
     had = {"labels": {"app": "shop"}, "imagePullSecrets": [{"name": "registry"}]}
     world.after_writes(1, lambda: world.make("ServiceAccount/default"))
 
@@ -121,7 +123,7 @@ def test_account_that_came_with_its_namespace_gets_its_pull_secrets_and_labels(w
     assert (live["metadata"]["labels"], live["imagePullSecrets"]) == (*had.values(),)
 
 
-def test_namespace_that_is_still_going_is_waited_for(world: ObjectsWorld) -> None:
+def test_namespace_that_is_still_going_is_waited_for(world: ObjectRestoreHarness) -> None:
     plan = bend(world, "make Namespace/shop; make ConfigMap/a; delete Namespace/shop").plan(NAMESPACE, *CONFIGS)
     world.pause = lambda _: world.server.finish("shop")
 
@@ -130,7 +132,7 @@ def test_namespace_that_is_still_going_is_waited_for(world: ObjectsWorld) -> Non
 
 
 @rows("orders", {"gone": "", "still going": "make ConfigMap/a finalizers=\"['example.com/audit']\"; delete ConfigMap"})
-def test_what_is_owned_gets_the_new_uid_of_its_owner(world: ObjectsWorld, orders: str) -> None:
+def test_what_is_owned_gets_the_new_uid_of_its_owner(world: ObjectRestoreHarness, orders: str) -> None:
     """With the old one it would be collected some seconds later."""
     plan = bend(world, f"make Namespace/shop; {orders}").plan(OWNED, OWNER)
     world.pause = lambda _: world.server.objects.pop(("configmaps", "shop", "a"), None)
@@ -142,7 +144,7 @@ def test_what_is_owned_gets_the_new_uid_of_its_owner(world: ObjectsWorld, orders
     assert world.live("Secret/b")["metadata"]["ownerReferences"] == [owner("ConfigMap/a", results["configmap/a"].uid)]
 
 
-def test_owner_that_may_not_be_read_is_left_out_and_told(world: ObjectsWorld) -> None:
+def test_owner_that_may_not_be_read_is_left_out_and_told(world: ObjectRestoreHarness) -> None:
     """It may belong to no namespace, and the person have rights in one."""
     plan = world.plan(OWNED)
 
@@ -151,7 +153,7 @@ def test_owner_that_may_not_be_read_is_left_out_and_told(world: ObjectsWorld) ->
     assert (not_created(results), "configmap/a" in results["secret/b"].detail) == ("", True)
 
 
-def test_definition_whose_resources_come_back_by_themselves_is_not_waited_for(world: ObjectsWorld) -> None:
+def test_definition_whose_resources_come_back_by_themselves_is_not_waited_for(world: ObjectRestoreHarness) -> None:
     """Their tool makes them as soon as the server takes them."""
     world.serve_definitions()
     world.after_writes(1, lambda: bend(world, "serve Widget widgets; make Widget namespace=None"))
@@ -161,7 +163,7 @@ def test_definition_whose_resources_come_back_by_themselves_is_not_waited_for(wo
     assert world.clock.monotonic() - begun < 1
 
 
-def test_definition_that_does_not_go_is_told_with_the_resource_that_holds_it(world: ObjectsWorld) -> None:
+def test_definition_that_does_not_go_is_told_with_the_resource_that_holds_it(world: ObjectRestoreHarness) -> None:
     """Its own finalizer is only the sign of that, and is never to be taken off by hand."""
     definitions, _ = world.serve_definitions(), world.serve("Widget", "widgets")
     live = world.make(DEFINITION, spec={}, finalizers=["customresourcecleanup.apiextensions.k8s.io"])
@@ -173,7 +175,7 @@ def test_definition_that_does_not_go_is_told_with_the_resource_that_holds_it(wor
     assert "kubectl patch widgets.example.com a --type=json" in hold.next_step
 
 
-def test_object_that_controllers_remove_again_is_not_called_restored(world: ObjectsWorld) -> None:
+def test_object_that_controllers_remove_again_is_not_called_restored(world: ObjectRestoreHarness) -> None:
     results = world.carry_out(world.plan(*CONFIGS))
     world.delete("ConfigMap/b")
 
@@ -184,13 +186,13 @@ def test_object_that_controllers_remove_again_is_not_called_restored(world: Obje
     ]
 
 
-def test_results_are_told_although_the_second_look_fails(world: ObjectsWorld) -> None:
+def test_results_are_told_although_the_second_look_fails(world: ObjectRestoreHarness) -> None:
     world.after_writes(4, lambda: world.fail("busy", "get", times=1))
 
     assert not_created(world.carry_out(world.plan(*CONFIGS))) == ""
 
 
-def test_object_whose_second_write_fails_is_still_created(world: ObjectsWorld) -> None:
+def test_object_whose_second_write_fails_is_still_created(world: ObjectRestoreHarness) -> None:
     """Who manages which fields is written once the webhook answers."""
     manager = {"manager": "argocd", "operation": "Apply", "fieldsV1": {"f:data": {}}}
     world.fail("webhook", "merge", times=1)
@@ -199,7 +201,7 @@ def test_object_whose_second_write_fails_is_still_created(world: ObjectsWorld) -
     assert world.live("ConfigMap")["metadata"]["managedFields"] == [manager]
 
 
-class BusyWorld(ObjectsWorld):
+class BusyWorld(ObjectRestoreHarness):
     """Eight at a time, of which none is waited for long. `before` is given each call, and may hold it up."""
 
     at_once, slow_seconds = 8, 0.02

@@ -14,6 +14,8 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import Done
+from builders.object_restore import ObjectRestoreHarness
 from etcd_dr import boltdb
 from etcd_dr.domain.database import parse_record_key
 from etcd_dr.domain.objects.plan import ObjectAction
@@ -37,9 +39,7 @@ from fakes.object_server import FakeObjectServer
 from fakes.objects import entry, file_of
 from fakes.stored_objects import document_of
 from rows import bend, rows
-from scenarios.command_line import Done
 from scenarios.moments_world import SECOND, RecordedWorld
-from scenarios.objects_world import ObjectsWorld
 
 HOUR = timedelta(hours=1)
 SHOP, SETTINGS = ObjectSelector(namespaces=("shop",)), ObjectSelector(names=(("cm", "settings"),))
@@ -103,7 +103,7 @@ REFUSED = {
 @rows("places, orders, error, said", REFUSED)
 def test_undo_is_refused(places: dict[str, str], orders: str, error: type[Exception], said: str) -> None:
     with pytest.raises(error, match=said):
-        undo(SETTINGS, shelf([], **places), bend(ObjectsWorld(), orders).server)
+        undo(SETTINGS, shelf([], **places), bend(ObjectRestoreHarness(), orders).server)
 
 
 def test_all_of_a_cluster_is_not_restored_by_accident() -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from builders.object_restore import ObjectRestoreHarness, not_created
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreReport
 from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.objects.stored import StoredObject
@@ -15,7 +16,6 @@ from etcd_dr.hints import hint_commands
 from fakes.object_server import refusal
 from fakes.objects import found, owned
 from rows import bend, rows
-from scenarios.objects_world import ObjectsWorld, not_created
 
 DISK, NAME = "PersistentVolumeClaim/data-db-0", "persistentvolumeclaim/data-db-0"
 CLAIM = found(DISK, labels={"app": "shop"}, spec={"volumeName": "v1"})
@@ -25,19 +25,19 @@ REFERENCE = {"kind": "PersistentVolumeClaim", "namespace": "shop", "name": "data
 
 
 @pytest.fixture
-def world() -> ObjectsWorld:
-    return bend(ObjectsWorld(), "make Namespace/shop")
+def world() -> ObjectRestoreHarness:
+    return bend(ObjectRestoreHarness(), "make Namespace/shop")
 
 
-def make_volume(world: ObjectsWorld, uid: str = "old") -> None:
+def make_volume(world: ObjectRestoreHarness, uid: str = "old") -> None:
     world.make("PersistentVolume/v1", spec={"claimRef": {**REFERENCE, "uid": uid, "resourceVersion": "5"}})
 
 
-def claim_of_volume(world: ObjectsWorld) -> dict[str, str]:
+def claim_of_volume(world: ObjectRestoreHarness) -> dict[str, str]:
     return dict(world.live("PersistentVolume/v1")["spec"]["claimRef"])
 
 
-def test_claim_whose_volume_is_gone_waits_for_a_word(world: ObjectsWorld) -> None:
+def test_claim_whose_volume_is_gone_waits_for_a_word(world: ObjectRestoreHarness) -> None:
     asked = world.planned(CLAIM)
     assert (asked.action, asked.required_approval, world.restore(CLAIM)) == (
         ObjectAction.ASK,
@@ -50,7 +50,7 @@ def test_claim_whose_volume_is_gone_waits_for_a_word(world: ObjectsWorld) -> Non
     assert "volumeName" not in world.live(DISK)["spec"]
 
 
-def test_claim_finds_its_volume_again(world: ObjectsWorld) -> None:
+def test_claim_finds_its_volume_again(world: ObjectRestoreHarness) -> None:
     """The volume is told the claim's new uid: it would stay `Released`."""
     make_volume(world)
 
@@ -59,13 +59,13 @@ def test_claim_finds_its_volume_again(world: ObjectsWorld) -> None:
     assert claim_of_volume(world) == {**REFERENCE, "uid": world.live(DISK)["metadata"]["uid"]}
 
 
-def test_claim_whose_volume_may_not_be_written_is_created_all_the_same(world: ObjectsWorld) -> None:
+def test_claim_whose_volume_may_not_be_written_is_created_all_the_same(world: ObjectRestoreHarness) -> None:
     make_volume(world)
 
     assert bend(world, "fail forbidden merge").restore(CLAIM) == {NAME: ObjectOutcome.CREATED}
 
 
-def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(world: ObjectsWorld) -> None:
+def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(world: ObjectRestoreHarness) -> None:
     make_volume(world)
     plan = bend(world, "fail forbidden merge").plan(CLAIM)
 
@@ -77,7 +77,7 @@ def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(world: Objec
     assert world.live(DISK)["metadata"]["uid"] in command
 
 
-def test_claim_that_waits_is_bound_and_one_that_was_changed_gets_its_old_state(world: ObjectsWorld) -> None:
+def test_claim_that_waits_is_bound_and_one_that_was_changed_gets_its_old_state(world: ObjectRestoreHarness) -> None:
     """The first needs no word, because nothing of it is changed."""
     make_volume(world)
     uid = world.make(DISK, spec={"volumeName": "v1"})["metadata"]["uid"]
@@ -89,7 +89,7 @@ def test_claim_that_waits_is_bound_and_one_that_was_changed_gets_its_old_state(w
     assert world.live(DISK)["metadata"]["labels"] == {"app": "shop"}
 
 
-def test_volume_that_gets_its_old_state_keeps_its_claim(world: ObjectsWorld) -> None:
+def test_volume_that_gets_its_old_state_keeps_its_claim(world: ObjectRestoreHarness) -> None:
     """Led to the claim of then it would be released, and its disk deleted."""
     volume = found("PersistentVolume/v1", labels={"tier": "fast"}, spec={"claimRef": {**REFERENCE, "uid": "old"}})
     make_volume(world, uid="new")
@@ -106,7 +106,9 @@ STATEFUL = {
 
 
 @rows("trouble, result, writes", STATEFUL)
-def test_stateful_set_comes_only_after_its_claims(world: ObjectsWorld, trouble: str, result: str, writes: int) -> None:
+def test_stateful_set_comes_only_after_its_claims(
+    world: ObjectRestoreHarness, trouble: str, result: str, writes: int
+) -> None:
     """It would make new ones, with empty disks, and look healthy."""
     plan = world.plan(DATABASE, found(DISK, spec={"accessModes": ["ReadWriteOnce"]}))
 
@@ -118,7 +120,9 @@ OPERATED = [found("Widget", uid="u1"), owned(DISK, "Widget", spec={"volumeName":
 
 
 @rows("objects", {"a StatefulSet without its claims": [DATABASE], "the database of an operator": OPERATED})
-def test_nothing_starts_on_empty_volumes_without_a_word(world: ObjectsWorld, objects: list[StoredObject]) -> None:
+def test_nothing_starts_on_empty_volumes_without_a_word(
+    world: ObjectRestoreHarness, objects: list[StoredObject]
+) -> None:
     world.serve("Widget", "widgets", is_namespaced=True)
 
     asked, allowed = (world.plan(*objects, allowed=word) for word in (None, RestoreApproval.EMPTY_VOLUMES))
@@ -130,7 +134,9 @@ def test_nothing_starts_on_empty_volumes_without_a_word(world: ObjectsWorld, obj
 
 
 @rows("has_user", {"by its StatefulSet": True, "by a GitOps tool": False})
-def test_claim_that_was_made_anew_keeps_both_disks_until_a_person_decides(world: ObjectsWorld, has_user: bool) -> None:
+def test_claim_that_was_made_anew_keeps_both_disks_until_a_person_decides(
+    world: ObjectRestoreHarness, has_user: bool
+) -> None:
     """Its new disk may be empty, or have data of its own by now. The old volume would be given to any other claim."""
     make_volume(world)
     plan = world.plan(CLAIM)
@@ -160,11 +166,11 @@ def service(**spec: Any) -> StoredObject:
 SERVICE = service(clusterIP="10.0.0.7", clusterIPs=["10.0.0.7"])
 
 
-def take(world: ObjectsWorld, name: str = "thief", **spec: Any) -> None:
+def take(world: ObjectRestoreHarness, name: str = "thief", **spec: Any) -> None:
     world.make(f"Service/{name}", namespace="default", spec=spec)
 
 
-def ask(world: ObjectsWorld, wanted: StoredObject) -> str:
+def ask(world: ObjectRestoreHarness, wanted: StoredObject) -> str:
     """See that a Service waits for a word, and is planned with it; return the reason."""
     asked, allowed = (world.planned(wanted, allowed=word) for word in (None, RestoreApproval.NEW_ADDRESSES))
     assert (asked.action, asked.required_approval) == (ObjectAction.ASK, RestoreApproval.NEW_ADDRESSES)
@@ -184,14 +190,14 @@ TAKEN = {
 
 @rows("wanted, live", TAKEN)
 def test_owner_of_each_kind_of_address_is_named(wanted: dict[str, Any], live: dict[str, Any]) -> None:
-    take(world := ObjectsWorld(), **live)
+    take(world := ObjectRestoreHarness(), **live)
 
     assert "default/thief" in ask(world, service(**wanted))
 
 
 @rows("orders", {"seen": "", "told by a dry run to who may not see it": "fail forbidden list Service"})
 def test_service_whose_address_is_taken_gets_another_one_with_a_word(orders: str) -> None:
-    take(world := bend(ObjectsWorld(), orders), clusterIP="10.0.0.7")
+    take(world := bend(ObjectRestoreHarness(), orders), clusterIP="10.0.0.7")
 
     ask(world, SERVICE)
 
@@ -215,7 +221,7 @@ def test_address_that_the_server_refuses_waits_for_a_word(status: int, message: 
     """In the dry run of a plan, and after it. Families are given up only where they are the trouble."""
     chosen = {"healthCheckNodePort": 30001, "ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "RequireDualStack"}
     wanted = service(clusterIP="10.0.0.7", clusterIPs=["10.0.0.7", "fd00::7"], **chosen)
-    plan = (world := ObjectsWorld()).plan(wanted)
+    plan = (world := ObjectRestoreHarness()).plan(wanted)
     refuse = partial(world.server.fail, refusal(status, message), call="create", kind="Service")
     refuse(times=2)
     ask(world, wanted)
@@ -234,7 +240,7 @@ def test_address_that_the_server_refuses_waits_for_a_word(status: int, message: 
     assert kept == (set() if "ipFamilies" in message else {"ipFamilies", "ipFamilyPolicy"})
 
 
-def test_other_refusals_cost_no_service_its_address(world: ObjectsWorld) -> None:
+def test_other_refusals_cost_no_service_its_address(world: ObjectRestoreHarness) -> None:
     """A webhook's pod may come back, too, and a fault of the server be over a second later. No word helps the rest."""
     plan = bend(world, "fail webhook create Service times=1").plan(SERVICE)
     plan = tuple(replace(each, allows_new_addresses=True) for each in plan)
@@ -266,7 +272,7 @@ RANGES = {
 @rows("known, wanted, action", RANGES)
 def test_address_outside_the_range_is_known_without_a_dry_run(known: str, wanted: str, action: str) -> None:
     """Kubernetes up to 1.21 does not look at it there, nor does 1.37. The API's own Service has the first address."""
-    world, ranges = ObjectsWorld(), "networking.k8s.io/v1 ServiceCIDR"
+    world, ranges = ObjectRestoreHarness(), "networking.k8s.io/v1 ServiceCIDR"
     if "/" in known:
         world.serve(ranges, "servicecidrs")
         for number, cidr in enumerate(known.split()):
@@ -278,7 +284,7 @@ def test_address_outside_the_range_is_known_without_a_dry_run(known: str, wanted
 
 
 @rows("orders", {"seen": "", "hidden": "fail forbidden list Service"})
-def test_address_of_a_service_whose_namespace_still_goes_is_its_own(world: ObjectsWorld, orders: str) -> None:
+def test_address_of_a_service_whose_namespace_still_goes_is_its_own(world: ObjectRestoreHarness, orders: str) -> None:
     world.restore(SERVICE)
 
     assert bend(world, f"delete Namespace/shop; {orders}").planned(SERVICE).action is ObjectAction.CREATE

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.operator import DrillingWorld, scrape
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.snapshots.verification import VerificationOrigin, VerificationResult
 from etcd_dr.errors import IdentityMissing, StoreFull, ToolMissing
@@ -16,7 +17,6 @@ from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from fakes.changes import RecordedLog
 from fakes.clock import MORNING
 from rows import bend, rows
-from scenarios.operator_world import DrillingWorld, scrape
 
 STORED, SCRATCH = VerificationOrigin.STORED_OBJECT, VerificationOrigin.SCRATCH
 DRILLED = "look_at_schedule; controller.drill"

@@ -1,6 +1,6 @@
 """What a scrape says is what the store and the members say.
 
-A row of SCRAPES gives orders to an OperatorWorld, and names series with their values; None: there is no such series.
+A row of SCRAPES gives orders to an OperatorHarness, and names series with their values; None: there is no such series.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from prometheus_client import generate_latest
 
+from builders.command_line import CommandLine
+from builders.operator import OperatorHarness, scrape
 from etcd_dr.config.cluster import ObjectivesSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.changes.recording import RecordingSettings, RecordingState
@@ -20,16 +22,14 @@ from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from fakes.clock import MORNING
 from fakes.codec import FakeEncoder
 from rows import bend, rows
-from scenarios.command_line import CommandLine
-from scenarios.operator_world import OperatorWorld, scrape
 from tools.metrics_page import PAGE, render_page
 
 CHART = Path(__file__).parents[2] / "charts" / "etcd-dr" / "files"
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> OperatorWorld:
-    return OperatorWorld(tmp_path, keys=100)
+def world(tmp_path: Path) -> OperatorHarness:
+    return OperatorHarness(tmp_path, keys=100)
 
 
 STORE_GONE = "controller.refresh; store.faults.is_gone=True; controller.refresh"
@@ -83,11 +83,11 @@ SCRAPES = {
 
 
 @rows("orders, shown", SCRAPES)
-def test_scrape_shows(world: OperatorWorld, orders: str, shown: dict[str, float | None]) -> None:
+def test_scrape_shows(world: OperatorHarness, orders: str, shown: dict[str, float | None]) -> None:
     assert scrape(bend(world, orders).scope, shown) == shown
 
 
-def test_damage_found_by_reverification_takes_the_point_away(world: OperatorWorld) -> None:
+def test_damage_found_by_reverification_takes_the_point_away(world: OperatorHarness) -> None:
     world.look_at_schedule(then_seconds=86_400)
     world.store.flip_bit(world.layout.data(world.catalog.snapshots[0].id), offset=1000)
 
@@ -97,7 +97,7 @@ def test_damage_found_by_reverification_takes_the_point_away(world: OperatorWorl
     assert scrape(world.scope, shown) == shown
 
 
-def test_snapshot_that_differs_from_live_members_is_counted_as_unproven(world: OperatorWorld) -> None:
+def test_snapshot_that_differs_from_live_members_is_counted_as_unproven(world: OperatorHarness) -> None:
     world.cluster.hash_of = lambda revision, compact_revision: 7
 
     world.look_at_schedule()
@@ -106,14 +106,14 @@ def test_snapshot_that_differs_from_live_members_is_counted_as_unproven(world: O
     assert scrape(world.scope, shown) == shown
 
 
-def counted(world: OperatorWorld) -> dict[str, float]:
+def counted(world: OperatorHarness) -> dict[str, float]:
     """Return every series of a counter or a histogram, as a scrape names it."""
     lines = generate_latest(world.metrics.registry).decode().splitlines()
     series = (line.rpartition(" ") for line in lines if re.match(r"etcd_dr_\w+_(total|bucket|count|sum)\b", line))
     return {name: float(value) for name, _, value in series}
 
 
-def test_counters_begin_at_zero_and_what_goes_well_adds_no_series(world: OperatorWorld) -> None:
+def test_counters_begin_at_zero_and_what_goes_well_adds_no_series(world: OperatorHarness) -> None:
     """`increase()` of a series that appears with its first failure is 0, and so nobody would see that failure."""
     results = {
         "snapshot": ("success", "unproven", "failure"),
@@ -132,7 +132,7 @@ def test_counters_begin_at_zero_and_what_goes_well_adds_no_series(world: Operato
     assert sum(after.values()) > sum(before.values()) == 0
 
 
-def test_what_alerts_and_dashboards_count_is_there_from_the_start(world: OperatorWorld) -> None:
+def test_what_alerts_and_dashboards_count_is_there_from_the_start(world: OperatorHarness) -> None:
     """All but errors by code, of which there are too many; the dashboards ask for those in another way."""
     world.metrics.initialize(receiver="oncall")
     files = [file.read_text() for file in CHART.rglob("*") if file.suffix in (".yaml", ".json")]
@@ -144,7 +144,7 @@ def test_what_alerts_and_dashboards_count_is_there_from_the_start(world: Operato
     assert missing == {"etcd_dr_job_errors_total"}
 
 
-def test_every_metric_is_documented_and_every_documented_metric_exists(world: OperatorWorld) -> None:
+def test_every_metric_is_documented_and_every_documented_metric_exists(world: OperatorHarness) -> None:
     """docs/reference/metrics.md is what people write alerts from."""
     world.configure(objectives=ObjectivesSection(rpo=timedelta(hours=2), rto=timedelta(minutes=15)))
     Counters(world.metrics.registry, REQUEST_COUNTERS)
@@ -158,7 +158,7 @@ def test_every_metric_is_documented_and_every_documented_metric_exists(world: Op
     assert PAGE.read_text(encoding="utf-8") == render_page(), "write it anew: make pages"
 
 
-def test_estimate_and_what_is_recorded_are_shown(world: OperatorWorld) -> None:
+def test_estimate_and_what_is_recorded_are_shown(world: OperatorHarness) -> None:
     [taken], state = bend(world, "look_at_schedule").catalog.snapshots, world.scope.state
     until, revision = MORNING + timedelta(seconds=5), taken.manifest.database.revision + 2
     estimate = state.readiness(MORNING).estimate
@@ -177,7 +177,7 @@ def test_estimate_and_what_is_recorded_are_shown(world: OperatorWorld) -> None:
     assert world.metric("changes_covered_until_timestamp_seconds") == until.timestamp()
 
 
-def test_two_keys_are_a_note_and_an_identity_that_does_not_fit_is_told_once_it_is_there(world: OperatorWorld) -> None:
+def test_two_keys_are_a_note_and_an_identity_that_does_not_fit_is_told_once_it_is_there(world: OperatorHarness) -> None:
     """The file is read with each catalogue, so a Secret that changed needs no restart."""
 
     def keys_said() -> dict[str, str]:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.operator import OperatorHarness
 from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
 from etcd_dr.errors import Cancelled
 from etcd_dr.operator.object_counts import SnapshotObjectCounter
@@ -13,13 +14,12 @@ from etcd_dr.workflows.snapshots.removal import unpin_snapshot
 from fakes.etcd_database import EtcdDatabase
 from fakes.objects import entry
 from rows import bend, rows
-from scenarios.operator_world import OperatorWorld
 
 SHOP, CART, REST = 900, 600, 100
 UNDO_SHOP = "etcd-dr objects restore -n shop --before-deletion --dry-run"
 
 
-class CountedWorld(OperatorWorld):
+class CountedWorld(OperatorHarness):
     """ConfigMaps in three namespaces; one proven snapshot of them, taken on the hour."""
 
     def __init__(self, directory: Path) -> None:
@@ -84,7 +84,7 @@ def test_count_that_fails_is_logged_and_the_next_one_begins_anew(world: CountedW
 
 def test_etcd_without_kubernetes_has_no_objects_and_a_count_ends_with_the_process(tmp_path: Path) -> None:
     """A large database takes half a minute."""
-    world = OperatorWorld(tmp_path)
+    world = OperatorHarness(tmp_path)
     world.controller.check_schedule()
     assert not world.board.of("prod").objects.is_kubernetes
     (tmp_path / "plain.db").write_bytes(world.database.to_bytes())

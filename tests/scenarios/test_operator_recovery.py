@@ -7,23 +7,23 @@ from pathlib import Path
 
 import pytest
 
+from builders.operator import OperatorHarness
+from builders.recovery import ALICE, RecoveryHarness
 from etcd_dr.domain.operator.notifications import collect_conditions
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.journal.lock import acquire_lock
-from scenarios.operator_world import OperatorWorld
-from scenarios.recovery_world import ALICE, RecoveryWorld
 
 
-class WatchingWorld(OperatorWorld):
+class WatchingWorld(OperatorHarness):
     """An operator that shares store and time with the recoveries of `elsewhere`."""
 
     def __init__(self, directory: Path) -> None:
         for place in ("elsewhere", "here"):
             (directory / place).mkdir()
-        self.elsewhere = RecoveryWorld(directory / "elsewhere")
+        self.elsewhere = RecoveryHarness(directory / "elsewhere")
         super().__init__(directory / "here", keys=10)
         self.store, self.clock = self.elsewhere.store, self.elsewhere.clock
         self.restart()

@@ -12,13 +12,13 @@ from threading import Event, Thread
 
 import pytest
 
+from builders.operator import scrape
 from etcd_dr.errors import StoreUnreachable
 from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from etcd_dr.ports.operator import LeadershipMode
 from etcd_dr.workflows.snapshots.slots import CLAIM_RETENTION
 from fakes.object_store import FakeObjectStore
 from rows import bend, rows
-from scenarios.operator_world import scrape
 from scenarios.replica_world import LIFE, ReplicaWorld
 
 pytestmark = pytest.mark.slow

@@ -1,6 +1,6 @@
 """The operator takes each scheduled snapshot and makes each drill once, whatever fails, restarts or comes late.
 
-A row of LOOKS gives orders to an OperatorWorld at 03:00. It says how many snapshots there are then, and for which
+A row of LOOKS gives orders to an OperatorHarness at 03:00. It says how many snapshots there are then, and for which
 times further looks were asked.
 """
 
@@ -14,6 +14,7 @@ from threading import Thread
 
 import pytest
 
+from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import RetentionSection
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.errors import StoreUnreachable
@@ -22,12 +23,11 @@ from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.ports.operator import Term
 from fakes.signers import Person, signatures_of
 from rows import bend, rows
-from scenarios.operator_world import OperatorWorld
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> OperatorWorld:
-    return OperatorWorld(tmp_path, keys=100)
+def world(tmp_path: Path) -> OperatorHarness:
+    return OperatorHarness(tmp_path, keys=100)
 
 
 LOOKS = {
@@ -44,7 +44,7 @@ LOOKS = {
 
 
 @rows("orders, snapshots, looks", LOOKS)
-def test_schedule_is_kept(world: OperatorWorld, orders: str, snapshots: int, looks: str) -> None:
+def test_schedule_is_kept(world: OperatorHarness, orders: str, snapshots: int, looks: str) -> None:
     bend(world, orders)
 
     assert [each.manifest.reason for each in world.catalog.snapshots] == ["scheduled"] * snapshots
@@ -54,7 +54,7 @@ def test_schedule_is_kept(world: OperatorWorld, orders: str, snapshots: int, loo
     )
 
 
-def test_store_that_is_away_is_said_and_tried_again(world: OperatorWorld) -> None:
+def test_store_that_is_away_is_said_and_tried_again(world: OperatorHarness) -> None:
     """Not knowing what the store holds is no reason to upload blindly, nor to wait for an hour."""
     world.store.fail("list", StoreUnreachable("connection refused", subject="fake://"), times=10)
 
@@ -63,7 +63,7 @@ def test_store_that_is_away_is_said_and_tried_again(world: OperatorWorld) -> Non
     assert (world.metric("store_probe_success"), world.looks) == (0, [world.clock.now() + timedelta(minutes=1)])
 
 
-def test_retention_follows_each_snapshot(world: OperatorWorld) -> None:
+def test_retention_follows_each_snapshot(world: OperatorHarness) -> None:
     world.configure(retention=RetentionSection(keep_last=2))
 
     world.look_at_schedule(4, then_seconds=3600)
@@ -71,7 +71,7 @@ def test_retention_follows_each_snapshot(world: OperatorWorld) -> None:
     assert (len(world.catalog.snapshots), world.metric("retention_total result=removed")) == (2, 2)
 
 
-def test_snapshot_does_not_wait_for_a_verification_and_retention_is_made_up_for(world: OperatorWorld) -> None:
+def test_snapshot_does_not_wait_for_a_verification_and_retention_is_made_up_for(world: OperatorHarness) -> None:
     """A long drill or verification of one cluster would hold a thread that takes the snapshots of all."""
     world.configure(retention=RetentionSection(keep_last=1, min_restore_points=1))
     world.look_at_schedule(then_seconds=3600)
@@ -89,7 +89,7 @@ def test_snapshot_does_not_wait_for_a_verification_and_retention_is_made_up_for(
     assert world.looks[-1] - again_at > timedelta(minutes=30), "the next look is for the next slot"
 
 
-def test_a_bug_in_a_job_is_told_and_the_schedule_goes_on(world: OperatorWorld) -> None:
+def test_a_bug_in_a_job_is_told_and_the_schedule_goes_on(world: OperatorHarness) -> None:
     """An exception nobody foresaw must not silence backups for good."""
     world.cluster.hash_of = lambda revision, compact_revision: 1 // 0
 
@@ -100,7 +100,7 @@ def test_a_bug_in_a_job_is_told_and_the_schedule_goes_on(world: OperatorWorld) -
     assert "ZeroDivisionError" in str(world.events.of("snapshot.failed")[0].fields["context_trace"])
 
 
-def test_store_that_is_late_to_list_gets_no_row_of_snapshots(world: OperatorWorld) -> None:
+def test_store_that_is_late_to_list_gets_no_row_of_snapshots(world: OperatorHarness) -> None:
     """The slot counts as unserved until the snapshot is listed; whoever looks at once takes one after the other."""
     list_all = world.store.list
     world.store.list = lambda prefix: iter(()) if prefix == world.layout.snapshots else list_all(prefix)
@@ -111,7 +111,7 @@ def test_store_that_is_late_to_list_gets_no_row_of_snapshots(world: OperatorWorl
     assert (len(world.catalog.snapshots), world.looks) == (1, [world.clock.now() + timedelta(minutes=1)])
 
 
-def test_reading_that_was_under_way_hides_no_snapshot(world: OperatorWorld) -> None:
+def test_reading_that_was_under_way_hides_no_snapshot(world: OperatorHarness) -> None:
     """A slow listing that was begun before a snapshot was stored ends after it: who asks meanwhile gets a new one."""
     list_at_once, meanwhile = world.store.list, Thread(target=world.controller.refresh)
 
@@ -129,7 +129,7 @@ def test_reading_that_was_under_way_hides_no_snapshot(world: OperatorWorld) -> N
     assert world.scope.state.catalog.newest == world.catalog.snapshots[0]
 
 
-def test_round_that_failed_does_not_count_as_one_that_hangs(world: OperatorWorld) -> None:
+def test_round_that_failed_does_not_count_as_one_that_hangs(world: OperatorHarness) -> None:
     """With rounds every ten minutes the pod would be started again for it, five minutes later."""
     world.clock.now = lambda: 1 // 0
 
@@ -139,14 +139,14 @@ def test_round_that_failed_does_not_count_as_one_that_hangs(world: OperatorWorld
     assert world.scope.state.health_check_started_at is None
 
 
-def test_stop_in_the_middle_leaves_nothing_and_no_retry(world: OperatorWorld) -> None:
+def test_stop_in_the_middle_leaves_nothing_and_no_retry(world: OperatorHarness) -> None:
     bend(world, "cancellation.cancel SIGTERM; look_at_schedule")
 
     assert world.has_left_nothing
     assert (world.looks, world.events.of("snapshot.failed")[0].level) == ([], "info")
 
 
-def test_look_that_comes_while_one_finds_nothing_to_do_is_made_up_for(world: OperatorWorld) -> None:
+def test_look_that_comes_while_one_finds_nothing_to_do_is_made_up_for(world: OperatorHarness) -> None:
     """A replica comes to lead just after a look saw that it does not: the slot would wait for the next one."""
 
     class LeadingTooLate(SoleLeadership):
@@ -163,7 +163,7 @@ def test_look_that_comes_while_one_finds_nothing_to_do_is_made_up_for(world: Ope
     assert [again_at - world.clock.now() for again_at in world.looks] == [timedelta(seconds=5)]
 
 
-def test_operator_without_a_key_takes_one_snapshot_for_each_slot(world: OperatorWorld, tmp_path: Path) -> None:
+def test_operator_without_a_key_takes_one_snapshot_for_each_slot(world: OperatorHarness, tmp_path: Path) -> None:
     """What it takes is not signed, so no rule chooses it; the schedule counts it all the same."""
     world.store.signatures = signatures_of(tmp_path, trusting=[Person(tmp_path, "owner")])
 
@@ -173,7 +173,7 @@ def test_operator_without_a_key_takes_one_snapshot_for_each_slot(world: Operator
     assert (world.metric("restorable_points"), world.metric("snapshots_unsigned reason=older")) == (0, 1)
 
 
-def fill(world: OperatorWorld, *, hours: int, **retention: int | timedelta) -> None:
+def fill(world: OperatorHarness, *, hours: int, **retention: int | timedelta) -> None:
     """Take a snapshot of each hour, and leave no room in the store for another one."""
     world.look_at_schedule(hours, then_seconds=3600)
     world.configure(retention=RetentionSection(**retention))
@@ -182,7 +182,7 @@ def fill(world: OperatorWorld, *, hours: int, **retention: int | timedelta) -> N
 
 @pytest.mark.parametrize("keep_last", [2, 3, 5])
 def test_full_store_gets_room_by_retention_and_the_snapshot_is_taken_at_once(
-    world: OperatorWorld, keep_last: int
+    world: OperatorHarness, keep_last: int
 ) -> None:
     """Else nothing would ever make room. Also in a store that has as many as are kept, and not one more."""
     fill(world, hours=5, keep_last=keep_last)
@@ -195,7 +195,7 @@ def test_full_store_gets_room_by_retention_and_the_snapshot_is_taken_at_once(
     assert not world.events.of("snapshot.failed")
 
 
-def test_full_store_gets_room_as_time_passes(world: OperatorWorld) -> None:
+def test_full_store_gets_room_as_time_passes(world: OperatorHarness) -> None:
     """`keep_within` is measured from the newest one, which stays the newest for as long as the store is full."""
     fill(world, hours=6, keep_within=timedelta(hours=8))
 
@@ -205,7 +205,7 @@ def test_full_store_gets_room_as_time_passes(world: OperatorWorld) -> None:
     assert world.catalog.snapshots[-1].taken_at >= world.clock.now()
 
 
-def test_store_that_others_fill_loses_no_more_than_a_snapshot_needs(world: OperatorWorld) -> None:
+def test_store_that_others_fill_loses_no_more_than_a_snapshot_needs(world: OperatorHarness) -> None:
     """The new one may fail all the same, and then the old ones are all there is."""
     fill(world, hours=6, keep_within=timedelta(hours=8))
     before = world.catalog.snapshots
@@ -222,7 +222,7 @@ ADVICE = {
 
 
 @rows("policy, said", ADVICE)
-def test_full_store_of_which_nothing_may_go_says_what_to_do(world: OperatorWorld, policy: dict, said: str) -> None:
+def test_full_store_of_which_nothing_may_go_says_what_to_do(world: OperatorHarness, policy: dict, said: str) -> None:
     """Nothing is removed that the policy keeps, and the run is not repeated for nothing."""
     fill(world, hours=3, **policy)
 
@@ -233,7 +233,7 @@ def test_full_store_of_which_nothing_may_go_says_what_to_do(world: OperatorWorld
     assert [operation for operation, _ in world.store.calls].count("begin_upload") == 1
 
 
-def test_upload_that_a_killed_run_left_gives_its_room_to_the_next_one(world: OperatorWorld) -> None:
+def test_upload_that_a_killed_run_left_gives_its_room_to_the_next_one(world: OperatorHarness) -> None:
     """A process that is killed again and again would fill the store for a day."""
     fill(world, hours=1)
     left = world.layout.data(SnapshotId.create(world.clock.now(), "0" * 12))

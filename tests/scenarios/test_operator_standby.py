@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from builders.operator import scrape
 from etcd_dr.domain.changes.recording import RecordingState
 from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
 from etcd_dr.domain.operator.leader_status import LeaderStatus, VanishedObjects
@@ -17,7 +18,6 @@ from etcd_dr.errors import Failure
 from etcd_dr.web.api import cluster_document
 from etcd_dr.workflows.snapshots.commit import record_verifications
 from fakes.status_board import objects
-from scenarios.operator_world import scrape
 from scenarios.replica_world import Replica, ReplicaWorld
 
 TWO_RENEWALS_SECONDS = 10

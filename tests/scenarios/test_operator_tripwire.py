@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import TripwireSection
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
@@ -19,10 +20,9 @@ from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.workflows.snapshots.removal import pin_snapshot, unpin_snapshot
 from fakes.leadership import FakeLeadership
 from rows import bend, rows
-from scenarios.operator_world import OperatorWorld
 
 
-class TrippingWorld(OperatorWorld):
+class TrippingWorld(OperatorHarness):
     """200 keys, which a test deletes; `good` is a proven snapshot of them, taken on the hour. Retention keeps one."""
 
     def __init__(self, directory: Path) -> None:

@@ -6,11 +6,11 @@ import shutil
 import pytest
 import yaml
 
+from builders.command_line import CommandLine
 from etcd_dr.config.export import describe_store_credentials
 from etcd_dr.config.stores import StoreSection
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
-from scenarios.command_line import CommandLine
 
 COPIES = [{"store": "offsite", "retention": {"keep_daily": 30}}]
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import ChangesSection, RetentionSection
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.payload import parse_payload
@@ -30,13 +31,12 @@ from fakes.etcd import FakeCluster
 from fakes.etcd_database import EtcdDatabase
 from fakes.leadership import FakeLeadership
 from rows import bend, rows
-from scenarios.operator_world import OperatorWorld
 
 KEY = b"/registry/configmaps/shop/a"
 DEADLINE_SECONDS = 120.0
 
 
-class RecordingWorld(OperatorWorld):
+class RecordingWorld(OperatorHarness):
     """An operator that records behind its first snapshot. Its clock goes on while a test waits for something."""
 
     def __init__(self, directory: Path) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from builders.planning import CLUSTER_ID, PlanningHarness
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.plan import extract_plan_facts
@@ -15,7 +16,6 @@ from etcd_dr.hints import hint_commands
 from fakes.clock import MORNING
 from rows import bend, rows
 from scenarios.assessment_rows import Lacks, Look, Row
-from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
 DISPUTE = "held, dispute: no advice"
 MANIFEST = "/etc/kubernetes/manifests/etcd.yaml, line 23"
@@ -464,13 +464,13 @@ def test_advice_costs_no_data(row: Row) -> None:
 
 
 def test_plan_outlives_a_start_on_an_empty_disk() -> None:
-    wiped, begun = (bend(AssessmentWorld(), orders).assess().assessment for orders in ("wipe cp3", FIRST_START))
+    wiped, begun = (bend(PlanningHarness(), orders).assess().assessment for orders in ("wipe cp3", FIRST_START))
 
     assert extract_plan_facts(begun, snapshot_id="") == extract_plan_facts(wiped, snapshot_id="")
 
 
 def test_refusal_has_a_command_for_each_way_that_is_open() -> None:
-    refusal = Look(bend(AssessmentWorld(), "save; lose_node cp1 cp2")).refusal
+    refusal = Look(bend(PlanningHarness(), "save; lose_node cp1 cp2")).refusal
 
     assert [way["way"] for way in refusal.ways if way["command"]] == ["start", "rebuild", "restore"]
     assert hint_commands(refusal.next_step) == [

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from builders.planning import CLUSTER_ID, PlanningHarness
 from etcd_dr.domain.members.observation import EndpointObservation, ProbeResult
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, QuorumStatus
 from etcd_dr.domain.recovery.assessor import assess
@@ -19,7 +20,6 @@ from etcd_dr.workflows.recovery.plan import current_plan_facts
 from fakes.clock import MORNING
 from rows import bend, rows
 from scenarios.assessment_rows import Lacks, Look, Row
-from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
 ALL_DOWN, DISPUTE = "may-return, all down: start all", "held, dispute: no advice"
 
@@ -265,11 +265,11 @@ def test_cluster_is_assessed(row: Row) -> None:
 def test_word_about_nobody_is_refused() -> None:
     """A misspelt name must not be taken for silence."""
     with pytest.raises(UsageError, match="cp1, cp2, cp3"):
-        bend(AssessmentWorld(), "say lost cp9").assess()
+        bend(PlanningHarness(), "say lost cp9").assess()
 
 
 def test_recovery_that_has_not_ended_is_named() -> None:
-    world = AssessmentWorld()
+    world = PlanningHarness()
     acquire_lock(world.archive, RecoveryLock(recovery_id="left", by="bob@office", place="/state", since=MORNING))
 
     notes = world.assess().assessment.notes
@@ -279,7 +279,7 @@ def test_recovery_that_has_not_ended_is_named() -> None:
 
 def test_members_under_load_do_not_differ() -> None:
     """Each is asked at another moment, and between its own two numbers more is written."""
-    world = AssessmentWorld()
+    world = PlanningHarness()
 
     def write_on(endpoint: str, method: str) -> None:
         for member in world.cluster.members:
@@ -298,7 +298,7 @@ def assessed_with(gathered: AssessmentInput, *endpoints: EndpointObservation) ->
 
 def test_learner_that_takes_no_login_hides_no_loss_of_the_quorum() -> None:
     """It refuses everybody without a voter's token. Where it is all that we ask, the voters may serve."""
-    world = bend(AssessmentWorld(), "size 2; add_learner cp3 denies=True")
+    world = bend(PlanningHarness(), "size 2; add_learner cp3 denies=True")
     gathered = world.assess().gathered
     learner = gathered.observation.endpoints[-1]
     world.stop("cp1", "cp2")
@@ -309,7 +309,7 @@ def test_learner_that_takes_no_login_hides_no_loss_of_the_quorum() -> None:
 
 
 def test_missing_key_on_this_machine_says_nothing_about_members_that_run() -> None:
-    world = AssessmentWorld()
+    world = PlanningHarness()
     failed: ProbeResult[Any] = ProbeResult.failed(Failure(ConfigError.code, "/client.key: no such file"))
     endpoints = [EndpointObservation(endpoint, True, status=failed) for endpoint in world.cluster.endpoints]
 
@@ -320,7 +320,7 @@ def test_missing_key_on_this_machine_says_nothing_about_members_that_run() -> No
 
 
 def test_data_from_the_future_tells_no_time() -> None:
-    world = AssessmentWorld()
+    world = PlanningHarness()
     world.written_at(MORNING + timedelta(days=900))
 
     found = world.assess().assessment
@@ -329,7 +329,7 @@ def test_data_from_the_future_tells_no_time() -> None:
     assert any("timedatectl" in note for note in found.notes)
 
 
-class ElectingWorld(AssessmentWorld):
+class ElectingWorld(PlanningHarness):
     """The leader has lost its data; `on_wait` is what happens while a look waits for the election."""
 
     def __init__(self) -> None:

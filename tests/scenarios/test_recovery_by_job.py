@@ -12,6 +12,7 @@ from typing import Any
 import pyrage
 import pytest
 
+from builders.recovery import RecoveryHarness
 from etcd_dr.adapters import fetcher
 from etcd_dr.adapters.codec import AgeIdentity, EnvelopeDecoder, EnvelopeEncoder, parse_recipients
 from etcd_dr.adapters.context import CancellationSwitch
@@ -23,7 +24,6 @@ from etcd_dr.errors import Cancelled, EtcdDrError, ResourceMissing, StoreError, 
 from etcd_dr.ports.object_store import Download
 from real.store_settings import ServedBucket
 from rows import bend, rows
-from scenarios.recovery_world import RecoveryWorld
 
 BLOCK = fetcher.BLOCK_BYTES
 PLAIN = random.Random(7).randbytes(20 * BLOCK + 32)
@@ -155,7 +155,7 @@ def test_pod_is_waited_for_only_while_it_may_come_to_work() -> None:
 
 
 def test_journal_says_which_way_the_data_went_and_why(tmp_path: Path) -> None:
-    world, downloads = RecoveryWorld(tmp_path), []
+    world, downloads = RecoveryHarness(tmp_path), []
     for node, least in zip(world.plane.nodes, (0, 0, 1 << 30), strict=True):
         vars(node).update(min_fetch_bytes=least, place_fetched=lambda _, each, **__: downloads.append(each) or 7)
     world.store.fail("presign", StoreError("no such URLs"))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.recovery import RecoveryHarness, when_done
 from etcd_dr.adapters.companions import NodeCompanionSource
 from etcd_dr.domain.recovery.candidate import MissingCompanions
 from etcd_dr.domain.recovery.plan import KUBELET_KUBECONFIG, aside_suffix
@@ -20,13 +21,12 @@ from etcd_dr.workflows.companions import (
 )
 from etcd_dr.workflows.snapshots.expectations import read_users
 from fakes.login import FakeLogin, fake_hash
-from scenarios.recovery_world import RecoveryWorld, when_done
 
 CA, SA = "/etc/kubernetes/pki/ca.key", "/etc/kubernetes/pki/sa.key"
 APISERVER = "/etc/kubernetes/manifests/kube-apiserver.yaml"
 
 
-class LossyWorld(RecoveryWorld):
+class LossyWorld(RecoveryHarness):
     """The snapshot has three files of each node; cp1 is a new machine that has none of them, cp2 lost one."""
 
     def __init__(self, directory: Path) -> None:
@@ -149,20 +149,20 @@ USERS = {"root": fake_hash("before"), "bob": fake_hash("bobs"), "by-certificate"
 
 
 @pytest.fixture
-def secured(tmp_path: Path) -> RecoveryWorld:
+def secured(tmp_path: Path) -> RecoveryHarness:
     """The newest snapshot has users, of whom `root` had the password `before`."""
-    world = RecoveryWorld(tmp_path)
+    world = RecoveryHarness(tmp_path)
     world.save(replace(world.database, users=USERS))
     return world
 
 
-def passwords(world: RecoveryWorld, *, state: str = "state") -> dict[str, bytes]:
+def passwords(world: RecoveryHarness, *, state: str = "state") -> dict[str, bytes]:
     """Return what the members are built from."""
     [path] = (world.directory / state).rglob("snapshot.db")
     return {user.name: user.password_hash for user in read_users(path) or ()}
 
 
-def test_changed_password_is_that_of_today_in_what_is_built(secured: RecoveryWorld) -> None:
+def test_changed_password_is_that_of_today_in_what_is_built(secured: RecoveryHarness) -> None:
     """Only the configured user's changes; the others are named, because theirs are old again."""
     secured.login, seen = FakeLogin("root", "after"), []
 
@@ -173,7 +173,7 @@ def test_changed_password_is_that_of_today_in_what_is_built(secured: RecoveryWor
     assert [line for line in report.afterwards if "bob" in line and "passwd" in line]
 
 
-def test_other_machine_that_resumes_gives_the_password_again(secured: RecoveryWorld) -> None:
+def test_other_machine_that_resumes_gives_the_password_again(secured: RecoveryHarness) -> None:
     secured.login, secured.restorer.failures = FakeLogin("root", "after"), [ToolFailed("killed")]
     secured.fail()
     secured.plane.node("cp1").vanish("stop_etcd")
@@ -186,7 +186,7 @@ def test_other_machine_that_resumes_gives_the_password_again(secured: RecoveryWo
 
 @pytest.mark.parametrize("login", [FakeLogin("alice", "x"), FakeLogin("by-certificate", "x"), FakeLogin("", "")])
 def test_login_that_could_never_work_is_refused_before_a_node_is_touched(
-    secured: RecoveryWorld, login: FakeLogin
+    secured: RecoveryHarness, login: FakeLogin
 ) -> None:
     """The user was made later, never had a password, or none is configured: the users of then are named."""
     secured.login = login
@@ -198,7 +198,7 @@ def test_login_that_could_never_work_is_refused_before_a_node_is_touched(
     assert secured.node_calls == {"look", "room"}
 
 
-def test_certificate_is_left_to_etcd(secured: RecoveryWorld) -> None:
+def test_certificate_is_left_to_etcd(secured: RecoveryHarness) -> None:
     """etcd takes the user from its common name: nothing is tried, changed or claimed."""
     secured.login = FakeLogin("", "", has_certificate=True)
 
@@ -206,7 +206,7 @@ def test_certificate_is_left_to_etcd(secured: RecoveryWorld) -> None:
 
 
 @pytest.mark.parametrize("denied_call", ["hash_kv", "read"], ids=["while verifying", "while waiting for members"])
-def test_refused_login_is_told_with_the_day_of_its_password(secured: RecoveryWorld, denied_call: str) -> None:
+def test_refused_login_is_told_with_the_day_of_its_password(secured: RecoveryHarness, denied_call: str) -> None:
     """A plan of an earlier version fits no login: then the old password is the way on, and somebody has to say so."""
     secured.login, plan = FakeLogin("root", "after"), secured.plan
     steps = [step.model_copy(update={"fits_login": False}) if "fetch" in step.id else step for step in plan.steps]

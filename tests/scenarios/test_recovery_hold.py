@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
+from builders.recovery import ALICE, RecoveryHarness
 from etcd_dr.domain.recovery.plan import PlanFacts
 from etcd_dr.errors import NodeUnreachable, OwnerActive, PlanStale
 from etcd_dr.workflows.recovery.run import run_plan
-from scenarios.command_line import CommandLine
-from scenarios.recovery_world import ALICE, RecoveryWorld
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> RecoveryWorld:
-    world = RecoveryWorld(tmp_path)
+def world(tmp_path: Path) -> RecoveryHarness:
+    world = RecoveryHarness(tmp_path)
     world.plane.platform = "pods"
     return world
 
@@ -27,7 +27,7 @@ def raising(error: Exception) -> object:
     return call
 
 
-def test_set_is_held_from_the_last_look_until_the_end(world: RecoveryWorld) -> None:
+def test_set_is_held_from_the_last_look_until_the_end(world: RecoveryHarness) -> None:
     def look() -> PlanFacts:
         assert world.plane.is_held
         return world.facts_now()
@@ -37,7 +37,7 @@ def test_set_is_held_from_the_last_look_until_the_end(world: RecoveryWorld) -> N
     assert (world.is_recovered(), world.plane.is_held, outcome.warnings) == (True, False, ())
 
 
-def test_abort_leaves_it_held_where_a_member_would_be_started(world: RecoveryWorld) -> None:
+def test_abort_leaves_it_held_where_a_member_would_be_started(world: RecoveryHarness) -> None:
     world.stop_at("place_data")
     assert world.plane.is_held
 
@@ -48,7 +48,7 @@ def test_abort_leaves_it_held_where_a_member_would_be_started(world: RecoveryWor
 
 
 @pytest.mark.parametrize("was_held", [False, True])
-def test_stale_plan_ends_its_own_hold_and_not_that_of_a_person(world: RecoveryWorld, was_held: bool) -> None:
+def test_stale_plan_ends_its_own_hold_and_not_that_of_a_person(world: RecoveryHarness, was_held: bool) -> None:
     plan = world.plan
     changed = plan.facts.model_copy(update={"standing": "held"})
     for node in world.plane.nodes:
@@ -61,7 +61,7 @@ def test_stale_plan_ends_its_own_hold_and_not_that_of_a_person(world: RecoveryWo
     assert world.plane.is_held is was_held
 
 
-def test_nothing_begins_while_an_owner_is_active_and_the_plan_stays_good(world: RecoveryWorld) -> None:
+def test_nothing_begins_while_an_owner_is_active_and_the_plan_stays_good(world: RecoveryHarness) -> None:
     world.plane.hold = raising(OwnerActive("not known to be paused"))
     with pytest.raises(OwnerActive):
         world.run()
@@ -73,7 +73,7 @@ def test_nothing_begins_while_an_owner_is_active_and_the_plan_stays_good(world: 
     assert world.is_recovered()
 
 
-def test_release_that_fails_is_a_warning_of_a_finished_recovery(world: RecoveryWorld) -> None:
+def test_release_that_fails_is_a_warning_of_a_finished_recovery(world: RecoveryHarness) -> None:
     world.plane.release = raising(NodeUnreachable("the API is away"))
 
     assert "the API is away" in world.run().warnings[0]

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from builders.recovery import BOB, RecoveryHarness, entry_count
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
-from scenarios.recovery_world import BOB, RecoveryWorld, entry_count
 
 
 @pytest.fixture(params=[pytest.param(3, id="some"), pytest.param(None, id="every", marks=pytest.mark.matrix)])
@@ -46,7 +46,7 @@ class DyingJournal(DirectoryJournal):
             raise Killed
 
 
-def dying_ports(world: RecoveryWorld, place: str, *, dies_after: int) -> RecoveryPorts:
+def dying_ports(world: RecoveryHarness, place: str, *, dies_after: int) -> RecoveryPorts:
     """Return the ports of a process that is killed after this entry, on a machine of its own.
 
     One step at a time: those beside it would still act for a moment, and not the same ones each time.
@@ -55,20 +55,20 @@ def dying_ports(world: RecoveryWorld, place: str, *, dies_after: int) -> Recover
     return replace(world.recovery_ports(state=place, journal=journal), limits=RecoveryLimits(parallel_steps=1))
 
 
-def world_at(directory: Path, *, has_data: bool = True) -> RecoveryWorld:
+def world_at(directory: Path, *, has_data: bool = True) -> RecoveryHarness:
     directory.mkdir()
-    world = RecoveryWorld(directory)
+    world = RecoveryHarness(directory)
     if has_data:
         world.keep_old_data()
     return world
 
 
-def kill(world: RecoveryWorld, number: int) -> None:
+def kill(world: RecoveryHarness, number: int) -> None:
     with pytest.raises(Killed):
         world.run(ports=dying_ports(world, "first", dies_after=number))
 
 
-def abort_elsewhere(world: RecoveryWorld, before: list[object]) -> None:
+def abort_elsewhere(world: RecoveryHarness, before: list[object]) -> None:
     world.abort(ports=world.recovery_ports(state="office"), by=BOB, take_over=True)
 
     assert world.node_states == before, world.directory.name

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from builders.recovery import NODES, RecoveryHarness
 from etcd_dr.domain.recovery.journal import EntryKind
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiDenied, ApiUnreachable
 from etcd_dr.ports.kubernetes import LeaderLease
 from fakes.etcd_database import EtcdDatabase
-from scenarios.recovery_world import NODES, RecoveryWorld
 
 WEBHOOK = BlockingWebhook(
     kind="ValidatingWebhookConfiguration", configuration="policy", place=2, service="policy/webhook", is_missing=True
@@ -20,15 +20,15 @@ PATCH = "kubectl patch validatingwebhookconfiguration policy"
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> RecoveryWorld:
-    return RecoveryWorld(tmp_path)
+def world(tmp_path: Path) -> RecoveryHarness:
+    return RecoveryHarness(tmp_path)
 
 
 def url(node: str) -> str:
     return f"https://{node}.example:6443"
 
 
-def test_recovery_ends_with_a_pod_that_ran(world: RecoveryWorld) -> None:
+def test_recovery_ends_with_a_pod_that_ran(world: RecoveryHarness) -> None:
     """Leaders of before the disaster are not waited for, kubelets were restarted, and nothing of the trial stays."""
     report = world.run().report
 
@@ -41,7 +41,7 @@ def test_recovery_ends_with_a_pod_that_ran(world: RecoveryWorld) -> None:
     assert (world.kubernetes.trials, len(world.kubernetes.deleted)) == ({}, 1)
 
 
-def test_what_passes_by_itself_holds_up_nobody(world: RecoveryWorld) -> None:
+def test_what_passes_by_itself_holds_up_nobody(world: RecoveryHarness) -> None:
     """A server refuses and then has no roles yet; the node that is to go ahead vanishes; a new leader is left alone."""
     world.kubernetes.failing[url("cp2")] = [ApiUnreachable("connection refused"), ("poststarthook/rbac",)]
     world.plane.node("cp1").vanish("lift_fence")
@@ -52,7 +52,7 @@ def test_what_passes_by_itself_holds_up_nobody(world: RecoveryWorld) -> None:
     assert world.kubernetes.leads["kube-scheduler"] == new
 
 
-def test_kubelet_is_restarted_once_more_where_the_first_server_was_long_in_coming(world: RecoveryWorld) -> None:
+def test_kubelet_is_restarted_once_more_where_the_first_server_was_long_in_coming(world: RecoveryHarness) -> None:
     """By then it asks for the API so rarely that the first pod would wait for it."""
     world.kubernetes.failing[url("cp1")] = [ApiUnreachable("connection refused")] * 60
 
@@ -60,7 +60,7 @@ def test_kubelet_is_restarted_once_more_where_the_first_server_was_long_in_comin
     assert [node.kubelet_restarts for node in world.plane.nodes] == [3, 2, 2]
 
 
-def test_silent_kubelet_and_webhook_that_leads_nowhere_are_named_with_their_remedies(world: RecoveryWorld) -> None:
+def test_silent_kubelet_and_webhook_that_leads_nowhere_are_named_with_their_remedies(world: RecoveryHarness) -> None:
     world.kubernetes.heard["worker-7"] = 5
     world.kubernetes.closed_webhooks = (WEBHOOK,)
 
@@ -73,7 +73,7 @@ def test_silent_kubelet_and_webhook_that_leads_nowhere_are_named_with_their_reme
     assert "/webhooks/2/failurePolicy" in line
 
 
-def test_webhook_that_keeps_new_objects_out_is_named_by_the_step_that_fails(world: RecoveryWorld) -> None:
+def test_webhook_that_keeps_new_objects_out_is_named_by_the_step_that_fails(world: RecoveryHarness) -> None:
     world.kubernetes.closed_webhooks = (WEBHOOK.replace(is_missing=False),)
     world.kubernetes.refuses = 'Internal error occurred: failed calling webhook "a.example"'
 
@@ -84,7 +84,9 @@ def test_webhook_that_keeps_new_objects_out_is_named_by_the_step_that_fails(worl
 
 
 @pytest.mark.parametrize("node", ["cp1", "cp2"])
-def test_server_that_cannot_start_is_named_and_not_taken_for_the_fault_of_etcd(world: RecoveryWorld, node: str) -> None:
+def test_server_that_cannot_start_is_named_and_not_taken_for_the_fault_of_etcd(
+    world: RecoveryHarness, node: str
+) -> None:
     """The others start and the snapshot is taken all the same, also where it is the first one, which goes ahead."""
     expired = ApiUnreachable("certificate has expired", subject=url(node), context={"reason": "certificate"})
     world.kubernetes.failing[url(node)] = [expired] * (2 if node == "cp1" else 1)
@@ -101,7 +103,7 @@ def test_server_that_cannot_start_is_named_and_not_taken_for_the_fault_of_etcd(w
     assert world.resume().report.kubernetes_seconds is not None
 
 
-def test_server_behind_a_firewall_is_no_failure(world: RecoveryWorld) -> None:
+def test_server_behind_a_firewall_is_no_failure(world: RecoveryHarness) -> None:
     for at in map(url, NODES):
         world.kubernetes.failing[at] = [ApiUnreachable("timed out", subject=at, context={"reason": "dropped"})] * 1000
 
@@ -113,7 +115,7 @@ def test_server_behind_a_firewall_is_no_failure(world: RecoveryWorld) -> None:
     assert {call.partition(" ")[2] for call in world.kubernetes.asked} == {"unready"}  # found out once, and not again
 
 
-def test_kubeconfig_that_has_expired_is_named_and_no_failure(world: RecoveryWorld) -> None:
+def test_kubeconfig_that_has_expired_is_named_and_no_failure(world: RecoveryHarness) -> None:
     """kubeadm's certificates end after a year; waiting does not help, and Kubernetes may work all the same."""
     for at in map(url, NODES):
         world.kubernetes.failing[at] = [ApiDenied("Unauthorized", subject=at, context={"status": 401})] * 1000
@@ -121,7 +123,7 @@ def test_kubeconfig_that_has_expired_is_named_and_no_failure(world: RecoveryWorl
     assert "kubeadm certs renew admin.conf" in str(world.run().report.kubernetes["not_asked"])
 
 
-def test_cluster_that_admits_no_such_pod_counts_as_recovered(world: RecoveryWorld) -> None:
+def test_cluster_that_admits_no_such_pod_counts_as_recovered(world: RecoveryHarness) -> None:
     world.kubernetes.policy = "only signed images run here"
 
     report = world.run().report
@@ -129,7 +131,7 @@ def test_cluster_that_admits_no_such_pod_counts_as_recovered(world: RecoveryWorl
     assert (report.kubernetes["pod_refused"], report.kubernetes_seconds) == ("only signed images run here", None)
 
 
-def test_addresses_that_no_lease_removes_are_gone_before_an_api_server_starts(world: RecoveryWorld) -> None:
+def test_addresses_that_no_lease_removes_are_gone_before_an_api_server_starts(world: RecoveryHarness) -> None:
     """A part of all requests would go to a machine that is no more. What was written since belongs to one that runs."""
     database = EtcdDatabase.of_keys(20)
     dead, alive = b"/registry/masterleases/10.0.0.8", b"/registry/masterleases/10.0.0.9"

@@ -7,14 +7,14 @@ import shlex
 import subprocess
 from pathlib import Path
 
+from builders.recovery import RecoveryHarness
 from etcd_dr.adapters.local_copies import find_local_copies
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.local_copies import copies_page
-from scenarios.recovery_world import RecoveryWorld
 
 
 def test_safety_copy_is_listed_with_its_size(tmp_path: Path) -> None:
-    world = RecoveryWorld(tmp_path)
+    world = RecoveryHarness(tmp_path)
     outcome = world.run(world.rebuild_plan())
 
     [copy] = find_local_copies(tmp_path / "state" / "recoveries")
@@ -24,7 +24,7 @@ def test_safety_copy_is_listed_with_its_size(tmp_path: Path) -> None:
 
 
 def test_recovery_that_leaves_no_copy_lists_nothing(tmp_path: Path) -> None:
-    RecoveryWorld(tmp_path).run()
+    RecoveryHarness(tmp_path).run()
 
     copies = find_local_copies(tmp_path / "state" / "recoveries")
 

@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import pytest
 
+from builders.planning import CLUSTER_ID, PlanningHarness
 from etcd_dr.cli.output import PageElement, Screen, draw
 from etcd_dr.cli.recovery.pages import assessment_page, assessment_sentences, candidate_page, plan_page
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.hint_completion import HintCompleter
-from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
 RESTORED_ID = 0xDD
 RESTORED_REVISION = 1_069_886
@@ -22,13 +22,13 @@ def render(page: PageElement) -> str:
     return output.getvalue()
 
 
-def possible_methods(world: AssessmentWorld) -> list[Candidate]:
+def possible_methods(world: PlanningHarness) -> list[Candidate]:
     return [method for method in world.propose(world.assess()) if method.is_possible]
 
 
-def emptied_after_a_restore(*, revision: int = 23) -> AssessmentWorld:
+def emptied_after_a_restore(*, revision: int = 23) -> PlanningHarness:
     """Return a cluster that was restored under a new ID, and then started on empty disks under its original ID."""
-    world = AssessmentWorld()
+    world = PlanningHarness()
     world.marker_knows(CLUSTER_ID, RESTORED_ID)
     world.save(cluster_id=RESTORED_ID, revision=RESTORED_REVISION, entries=90, keys=500)
     world.member("all", revision=revision, raft_index=revision + 8, raft_applied_index=revision + 8)
@@ -56,7 +56,7 @@ def test_member_with_the_restored_data_is_listed_first(writes_after_snapshot: in
 
 
 def test_member_from_before_a_recovery_is_still_recognized() -> None:
-    world = AssessmentWorld()
+    world = PlanningHarness()
     world.marker_knows(RESTORED_ID, CLUSTER_ID)
     world.member("all", revision=RESTORED_REVISION, raft_index=90, raft_applied_index=90)
     world.stop("cp3")
@@ -102,7 +102,7 @@ def test_plan_states_the_discarded_writes_and_the_safety_snapshot() -> None:
 
 
 def test_loss_names_the_time_of_the_last_write() -> None:
-    world = AssessmentWorld()
+    world = PlanningHarness()
     world.save(hours_ago=3, revision=2000)
     world.stop("all")
     world.data("all", damage="page 7")
@@ -135,7 +135,7 @@ def test_assess_prints_the_restore_command_on_its_own_line() -> None:
 
 @pytest.mark.parametrize("is_running", [True, False])
 def test_single_voter_is_not_plural(is_running: bool) -> None:
-    world = AssessmentWorld()
+    world = PlanningHarness()
     world.size(1)
     if not is_running:
         world.stop("cp1")
@@ -155,7 +155,7 @@ def test_single_voter_is_not_plural(is_running: bool) -> None:
 def test_restore_of_kubernetes_mentions_the_rollback_of_our_helm_release(
     platform: str, writers: dict[str, bool], wiped: tuple[str, ...], is_mentioned: bool
 ) -> None:
-    world = AssessmentWorld()
+    world = PlanningHarness()
     world.plane.platform = platform
     world.node("all", writers=writers)
     world.save()
@@ -165,9 +165,9 @@ def test_restore_of_kubernetes_mentions_the_rollback_of_our_helm_release(
 
 
 @pytest.fixture(params=["running", "stopped"])
-def emptied_majority(request) -> AssessmentWorld:
+def emptied_majority(request) -> PlanningHarness:
     """A cluster without quorum. cp1 and cp2 were bootstrapped again empty, and cp3 still has the original data."""
-    world = AssessmentWorld()
+    world = PlanningHarness()
     world.save(revision=110, entries=118)
     world.member("cp1", "cp2", revision=4, raft_index=11, raft_applied_index=11)
     if request.param == "running":

@@ -13,9 +13,9 @@ from itertools import count
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from builders.planning import CLUSTER_ID, PlanningHarness
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
-from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
 MEMBERS = ("cp1", "cp2", "cp3")
 BOOTSTRAP_ENTRIES = 8
@@ -38,7 +38,7 @@ class Database:
 class Model:
     """The true history of a cluster. `expected` has the acknowledged writes that no restore discarded on purpose."""
 
-    world: AssessmentWorld = field(default_factory=AssessmentWorld)
+    world: PlanningHarness = field(default_factory=PlanningHarness)
     current: Database = field(default_factory=Database)
     lagging: Database = field(default_factory=Database)
     previous: Database | None = None

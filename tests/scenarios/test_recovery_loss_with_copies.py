@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
+from builders.command_line import CommandLine
 from fakes.loopback import closed_port
-from scenarios.command_line import CommandLine
 from scenarios.moments_world import RecordedWorld
 
 

@@ -13,6 +13,7 @@ from typing import cast
 
 import pytest
 
+from builders.recovery import NODES, RecoveryHarness
 from etcd_dr import boltdb
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.prompts import Prompter
@@ -37,13 +38,12 @@ from etcd_dr.workflows.recovery.session import NO_CHOICE, RecoveryChoice, Recove
 from fakes.change_log import compared
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder
-from scenarios.recovery_world import NODES, RecoveryWorld
 
 SECOND = timedelta(seconds=1)
 SETTINGS = b"/registry/configmaps/shop/settings"
 
 
-class RecordedDisaster(RecoveryWorld):
+class RecordedDisaster(RecoveryHarness):
     """All data is gone, 48 s after the last snapshot. The log ends 8 s before that, with keys of its own."""
 
     def __init__(self, directory: Path, *, is_kubernetes: bool = False) -> None:

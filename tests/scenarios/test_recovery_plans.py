@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from builders.planning import CLUSTER_ID, PlanningHarness
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
@@ -26,7 +27,6 @@ from fakes.clock import MORNING
 from fakes.signers import Person
 from rows import bend, rows
 from scenarios.assessment_rows import Lacks, Look, Row
-from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
 ALL = "cp1 cp2 cp3"
 UNTIL_KUBERNETES_WORKS = (
@@ -536,7 +536,7 @@ def test_plan_is_made(row: Row) -> None:
 
 
 def look_at(orders: str) -> Look:
-    return Look(bend(AssessmentWorld(), orders))
+    return Look(bend(PlanningHarness(), orders))
 
 
 def test_steps_of_k3s_need_no_nodes() -> None:
@@ -555,7 +555,7 @@ def test_loss_ends_when_the_members_last_wrote() -> None:
     """Files and snapshots tell whole seconds, so a write in the second of the snapshot may be lost."""
 
     def loss(**wrote_ago: int) -> Loss:
-        world = bend(AssessmentWorld(), "save hours_ago=3 revision=2000; stop all; data all damage='page 7'")
+        world = bend(PlanningHarness(), "save hours_ago=3 revision=2000; stop all; data all damage='page 7'")
         world.written_at(MORNING - timedelta(**wrote_ago))
         return world.plan().chosen.loss
 
@@ -628,7 +628,7 @@ def test_nodes_that_are_not_configured_are_asked_for_with_the_line_to_write() ->
 
 def test_plan_is_stale_when_a_member_comes_back_or_its_snapshot_is_lost() -> None:
     """Neither time nor a newer snapshot makes it so."""
-    world = bend(AssessmentWorld(), "save hours_ago=2; wipe all")
+    world = bend(PlanningHarness(), "save hours_ago=2; wipe all")
     plan, chosen = world.plan(), world.meanings["S1"]
 
     def changes(orders: str = "") -> tuple[str, ...]:
@@ -643,7 +643,7 @@ def test_plan_is_stale_when_a_member_comes_back_or_its_snapshot_is_lost() -> Non
 
 def test_plan_names_the_unsigned_snapshot_that_a_person_trusted(tmp_path: Path) -> None:
     """Whoever reads the plan sees it, and the look before the run still finds the snapshot."""
-    world, owner = bend(AssessmentWorld(), f"{GONE}; ask snapshot=S1"), Person(tmp_path, "owner")
+    world, owner = bend(PlanningHarness(), f"{GONE}; ask snapshot=S1"), Person(tmp_path, "owner")
     chosen, world.store.signatures = world.meanings["S1"], owner.signatures(trusting=[owner])
 
     with pytest.raises(SnapshotNotVouched):

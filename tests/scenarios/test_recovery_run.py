@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from builders.recovery import ALICE, BOB, NODES, RecoveryHarness, when_done
 from etcd_dr.domain.readiness.verdict import ReadinessFacts, evaluate_readiness
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.plan import PlanFacts
@@ -38,27 +39,26 @@ from etcd_dr.workflows.recovery.execution import RecoveryStepDependencies
 from etcd_dr.workflows.recovery.run import abort_recovery, run_plan
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.signers import Person, signatures_of
-from scenarios.recovery_world import ALICE, BOB, NODES, RecoveryWorld, when_done
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> RecoveryWorld:
-    return RecoveryWorld(tmp_path)
+def world(tmp_path: Path) -> RecoveryHarness:
+    return RecoveryHarness(tmp_path)
 
 
-def command(verb: str, world: RecoveryWorld) -> str:
+def command(verb: str, world: RecoveryHarness) -> str:
     return f"etcd-dr recover {verb} {world.plan.recovery_id}"
 
 
-def kept_here(world: RecoveryWorld) -> Path:
+def kept_here(world: RecoveryHarness) -> Path:
     return world.directory / "state" / "recoveries" / world.plan.recovery_id
 
 
-def downloads(world: RecoveryWorld) -> int:
+def downloads(world: RecoveryHarness) -> int:
     return world.store.calls.count(("read", world.layout.data(world.snapshot.id)))
 
 
-def refusal(world: RecoveryWorld) -> UsageError:
+def refusal(world: RecoveryHarness) -> UsageError:
     """Return why the plan is not run again."""
     with pytest.raises(UsageError) as refused:
         world.run()
@@ -68,7 +68,7 @@ def refusal(world: RecoveryWorld) -> UsageError:
 # To the end
 
 
-def test_plan_is_carried_out_to_its_end(world: RecoveryWorld) -> None:
+def test_plan_is_carried_out_to_its_end(world: RecoveryHarness) -> None:
     """Writers are fenced while the cluster is half made, and the snapshot is restored once for all members."""
     told: list[int] = []
 
@@ -89,7 +89,7 @@ def test_plan_is_carried_out_to_its_end(world: RecoveryWorld) -> None:
     assert [order.database for order in others] == [first.data_dir / "member" / "snap" / "db"] * 2
 
 
-def test_recovery_leaves_a_report_and_no_database_in_clear(world: RecoveryWorld) -> None:
+def test_recovery_leaves_a_report_and_no_database_in_clear(world: RecoveryHarness) -> None:
     """The store has the whole of it, a snapshot of the new cluster, and a marker that knows both ids."""
     plan, folder = world.plan, f"{world.layout.recoveries}{world.plan.recovery_id}/"
     for node in world.plane.nodes:
@@ -111,7 +111,7 @@ def test_recovery_leaves_a_report_and_no_database_in_clear(world: RecoveryWorld)
     assert len(world.catalog.snapshots) == 2
 
 
-def test_finished_recovery_proves_more_than_a_drill_and_is_neither_repeated_nor_aborted(world: RecoveryWorld) -> None:
+def test_finished_recovery_proves_more_than_a_drill_and_is_neither_repeated_nor_aborted(world: RecoveryHarness) -> None:
     """New data was written since: going back would lose it. To resume it only tidies up."""
 
     def readiness() -> set[str]:
@@ -137,7 +137,7 @@ def test_finished_recovery_proves_more_than_a_drill_and_is_neither_repeated_nor_
 
 
 @pytest.mark.slow
-def test_recovery_without_the_signing_key_says_who_has_to_vouch_for_its_snapshot(world: RecoveryWorld) -> None:
+def test_recovery_without_the_signing_key_says_who_has_to_vouch_for_its_snapshot(world: RecoveryHarness) -> None:
     """The next recovery would pass it over, and go back behind this one."""
     plan = world.restore_plan()
     world.store.signatures = signatures_of(world.directory, trusting=[Person(world.directory, "operator")])
@@ -165,7 +165,7 @@ class WithWrongRecipient:
         raise RecipientInvalid("is no recipient", subject="age1wrong", next_step="Correct it.")
 
 
-def test_recipient_that_cannot_be_used_is_told_first(world: RecoveryWorld) -> None:
+def test_recipient_that_cannot_be_used_is_told_first(world: RecoveryHarness) -> None:
     """It would else show when all is done; who has no time for it goes on without."""
     ports = world.recovery_ports()
 
@@ -179,7 +179,7 @@ def test_recipient_that_cannot_be_used_is_told_first(world: RecoveryWorld) -> No
     assert world.is_recovered()
 
 
-def test_stale_plan_is_refused_and_locks_nobody_out(world: RecoveryWorld) -> None:
+def test_stale_plan_is_refused_and_locks_nobody_out(world: RecoveryHarness) -> None:
     plan = world.restore_plan()
     world.keep_data_of("cp1")
 
@@ -191,7 +191,7 @@ def test_stale_plan_is_refused_and_locks_nobody_out(world: RecoveryWorld) -> Non
     assert [entry.kind for entry in world.journal] == [EntryKind.ABORTED]
 
 
-def test_member_that_stands_still_for_some_seconds_makes_no_plan_stale(world: RecoveryWorld) -> None:
+def test_member_that_stands_still_for_some_seconds_makes_no_plan_stale(world: RecoveryHarness) -> None:
     plan = world.plan
     looks = [*[plan.facts.model_copy(update={"standing": "lost"})] * 5, plan.facts]
 
@@ -200,7 +200,7 @@ def test_member_that_stands_still_for_some_seconds_makes_no_plan_stale(world: Re
     assert (outcome.state, looks) == (RecoveryState.FINISHED, [])
 
 
-def test_last_look_that_is_stopped_locks_nobody_out(world: RecoveryWorld) -> None:
+def test_last_look_that_is_stopped_locks_nobody_out(world: RecoveryHarness) -> None:
     def look() -> PlanFacts:
         world.cancellation.cancel("SIGINT")
         return world.plan.facts.model_copy(update={"standing": "lost"})
@@ -214,7 +214,7 @@ def test_last_look_that_is_stopped_locks_nobody_out(world: RecoveryWorld) -> Non
     assert [entry.kind for entry in world.journal] == [EntryKind.ABORTED]
 
 
-def test_store_that_cannot_be_written_needs_the_explicit_wish(world: RecoveryWorld) -> None:
+def test_store_that_cannot_be_written_needs_the_explicit_wish(world: RecoveryHarness) -> None:
     """Nobody could be kept out: the run ends before it begins, unless that was wished; then it only reads."""
     world.store.fail("put", StoreDenied("no right to write"), times=1000)
 
@@ -233,7 +233,7 @@ def test_store_that_cannot_be_written_needs_the_explicit_wish(world: RecoveryWor
 # Stopped and resumed
 
 
-def test_node_that_vanishes_stops_the_run_after_its_phase_and_resume_goes_on(world: RecoveryWorld) -> None:
+def test_node_that_vanishes_stops_the_run_after_its_phase_and_resume_goes_on(world: RecoveryHarness) -> None:
     """The siblings of a failed step end their work; nothing is fetched, built or placed twice."""
     failed = world.stop_at("place_data")
 
@@ -251,7 +251,7 @@ def test_node_that_vanishes_stops_the_run_after_its_phase_and_resume_goes_on(wor
     assert (downloads(world), len(world.restorer.orders)) == (before, len(NODES))
 
 
-def test_answers_that_were_lost_do_no_harm(world: RecoveryWorld) -> None:
+def test_answers_that_were_lost_do_no_harm(world: RecoveryHarness) -> None:
     """The work was done and the node vanished before it said so: each step is simply carried out again."""
     calls = ["fence_writers", "stop_etcd", "set_data_aside", "place_data", "start_etcd"]
     for call in calls:
@@ -269,7 +269,7 @@ def test_answers_that_were_lost_do_no_harm(world: RecoveryWorld) -> None:
 
 
 @pytest.mark.slow
-def test_restore_that_fails_is_told_once_and_made_up_for(world: RecoveryWorld) -> None:
+def test_restore_that_fails_is_told_once_and_made_up_for(world: RecoveryHarness) -> None:
     """The members that waited for its database neither hang nor repeat the reason."""
     world.restorer.failures.append(ToolFailed("snapshot restore was ended by signal 9"))
 
@@ -284,7 +284,7 @@ def test_restore_that_fails_is_told_once_and_made_up_for(world: RecoveryWorld) -
 
 
 @pytest.mark.slow
-def test_fetched_file_that_changed_is_fetched_anew(world: RecoveryWorld) -> None:
+def test_fetched_file_that_changed_is_fetched_anew(world: RecoveryHarness) -> None:
     world.stop_at("stop_etcd")
     source, before = kept_here(world) / "work" / "source" / "snapshot.db", downloads(world)
     source.write_bytes(source.read_bytes()[:-1] + b"x")
@@ -297,7 +297,7 @@ def test_fetched_file_that_changed_is_fetched_anew(world: RecoveryWorld) -> None
     assert world.is_recovered()
 
 
-def test_store_that_vanishes_half_way_gets_what_it_lacks_later(world: RecoveryWorld) -> None:
+def test_store_that_vanishes_half_way_gets_what_it_lacks_later(world: RecoveryHarness) -> None:
     """Only the last steps need it, and by then nobody must abort a cluster that serves."""
     failed = world.fail(on_entry=when_done("stop-etcd", lambda: setattr(world.store.faults, "is_gone", True)))
     world.store.faults.is_gone = False
@@ -314,7 +314,7 @@ def test_store_that_vanishes_half_way_gets_what_it_lacks_later(world: RecoveryWo
 
 @pytest.mark.parametrize("moment", ["between steps", "in a download", "in a wait"])
 def test_ctrl_c_is_heard_at_once_and_leaves_a_journal_that_resume_understands(
-    world: RecoveryWorld, moment: str
+    world: RecoveryHarness, moment: str
 ) -> None:
     plan, last = world.plan, world.plane.node("cp3")
 
@@ -339,7 +339,7 @@ def test_ctrl_c_is_heard_at_once_and_leaves_a_journal_that_resume_understands(
 
 
 @pytest.mark.slow
-def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: RecoveryWorld) -> None:
+def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: RecoveryHarness) -> None:
     hand = ManualStep(
         id="00-by-hand", phase=-1, title="by hand", why="nobody can", check="said", instruction="plug it in"
     )
@@ -361,7 +361,7 @@ def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: Rec
     ids=["hint", "earlier release"],
 )
 def test_manual_step_shows_its_task_and_command(
-    world: RecoveryWorld, instruction: str, task: str, commands: list[str]
+    world: RecoveryHarness, instruction: str, task: str, commands: list[str]
 ) -> None:
     manual_step = ManualStep(id="00-by-hand", phase=-1, title="manual step", instruction=instruction)
 
@@ -375,7 +375,7 @@ def test_manual_step_shows_its_task_and_command(
 # Somebody else
 
 
-def test_another_person_sees_where_it_stands_and_takes_over_only_by_saying_so(world: RecoveryWorld) -> None:
+def test_another_person_sees_where_it_stands_and_takes_over_only_by_saying_so(world: RecoveryHarness) -> None:
     """On that machine only the data of the node that lacks it is built."""
     world.stop_at("place_data")
     world.restorer.orders.clear()
@@ -397,7 +397,7 @@ def test_another_person_sees_where_it_stands_and_takes_over_only_by_saying_so(wo
     assert world.is_recovered()
 
 
-def test_two_people_cannot_recover_one_cluster(world: RecoveryWorld) -> None:
+def test_two_people_cannot_recover_one_cluster(world: RecoveryHarness) -> None:
     """Neither with two plans, nor with one: who was taken over from collides in the journal, not on the nodes."""
     first, second = world.plan, world.restore_plan()
     world.stop_at("stop_etcd")
@@ -416,7 +416,7 @@ def test_two_people_cannot_recover_one_cluster(world: RecoveryWorld) -> None:
         world.resume()
 
 
-def test_lock_whose_run_was_killed_before_it_kept_its_plan_can_be_released(world: RecoveryWorld) -> None:
+def test_lock_whose_run_was_killed_before_it_kept_its_plan_can_be_released(world: RecoveryHarness) -> None:
     with pytest.raises(RecoveryError, match="recovery not found"):
         world.abort()
     acquire_lock(world.archive, RecoveryLock(recovery_id="killed", by=BOB, place="/gone", since=world.clock.now()))
@@ -430,7 +430,7 @@ def test_lock_whose_run_was_killed_before_it_kept_its_plan_can_be_released(world
     assert world.is_recovered()
 
 
-def test_plan_that_was_changed_after_it_was_confirmed_is_not_resumed(world: RecoveryWorld) -> None:
+def test_plan_that_was_changed_after_it_was_confirmed_is_not_resumed(world: RecoveryHarness) -> None:
     world.stop_at("stop_etcd")
     key = f"{world.layout.recoveries}{world.plan.recovery_id}/plan.json"
     world.store.plant(key, world.store.body(key).replace(b"restore it", b"restore IT"))
@@ -440,7 +440,7 @@ def test_plan_that_was_changed_after_it_was_confirmed_is_not_resumed(world: Reco
 
 
 @pytest.mark.slow
-def test_survivor_that_was_set_aside_is_read_again_on_another_machine(world: RecoveryWorld) -> None:
+def test_survivor_that_was_set_aside_is_read_again_on_another_machine(world: RecoveryHarness) -> None:
     """Its data gets its name back for the reading only. Without NOSPACE nobody waits for a defragmentation."""
     world.plan, node = world.rebuild_plan(), world.plane.node("cp1")
     before = node.data
@@ -456,7 +456,7 @@ def test_survivor_that_was_set_aside_is_read_again_on_another_machine(world: Rec
 # Aborted
 
 
-def test_abort_puts_everything_back(world: RecoveryWorld) -> None:
+def test_abort_puts_everything_back(world: RecoveryHarness) -> None:
     """Old data has its name again, writers and etcd run as before, what was placed stays beside as abandoned."""
     world.keep_old_data()
     before = world.node_states
@@ -470,7 +470,7 @@ def test_abort_puts_everything_back(world: RecoveryWorld) -> None:
     assert all(len(node.abandoned) == 1 for node in world.plane.nodes)
 
 
-def test_abort_that_fails_is_carried_on_and_each_state_has_its_next_step(world: RecoveryWorld) -> None:
+def test_abort_that_fails_is_carried_on_and_each_state_has_its_next_step(world: RecoveryHarness) -> None:
     first = world.plan
     world.stop_at("start_etcd", node="cp1")
     world.plane.node("cp2").vanish("put_data_back")

@@ -8,6 +8,7 @@ from typing import get_args
 
 import pytest
 
+from builders.recovery import ALICE, RecoveryHarness
 from etcd_dr.domain.cluster import Alarm, format_etcd_id
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.steps import (
@@ -34,7 +35,6 @@ from etcd_dr.workflows.recovery import cluster_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.executor import STEP_HANDLERS
 from fakes.etcd import FakeEtcdMember, FakeMember
-from scenarios.recovery_world import ALICE, RecoveryWorld
 
 URLS = ("https://m9.example:2380",)
 WORDS = {"title": "a title", "why": "a reason", "check": "a check"}
@@ -43,8 +43,8 @@ PROMOTE = PromoteLearner(id="02-promote", phase=1, member="m9", peer_urls=URLS, 
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> RecoveryWorld:
-    return RecoveryWorld(tmp_path)
+def world(tmp_path: Path) -> RecoveryHarness:
+    return RecoveryHarness(tmp_path)
 
 
 def test_every_kind_of_step_has_a_procedure_and_what_changes_a_node_can_be_undone() -> None:
@@ -57,7 +57,7 @@ def test_every_kind_of_step_has_a_procedure_and_what_changes_a_node_can_be_undon
     assert {kind for kind, procedure in STEP_HANDLERS.items() if procedure.undo is not None} >= changing
 
 
-def test_damaged_snapshot_touches_no_node(world: RecoveryWorld) -> None:
+def test_damaged_snapshot_touches_no_node(world: RecoveryHarness) -> None:
     plan = world.restore_plan()
     world.store.flip_bit(world.layout.data(world.snapshot.id), offset=500)
 
@@ -67,7 +67,7 @@ def test_damaged_snapshot_touches_no_node(world: RecoveryWorld) -> None:
 
 @pytest.mark.parametrize(("platform", "count"), [("local", 2), ("systemd", 0)])
 def test_snapshot_is_copied_early_for_members_that_cannot_share_one_file(
-    world: RecoveryWorld, platform: str, count: int
+    world: RecoveryHarness, platform: str, count: int
 ) -> None:
     world.restorer.failures = [None, None, RecoveryError("no further")]
 
@@ -78,7 +78,7 @@ def test_snapshot_is_copied_early_for_members_that_cannot_share_one_file(
     assert [copy.read_bytes() for copy in second.early_copies] == [first.source.read_bytes()] * count
 
 
-def test_damaged_survivor_is_not_built_from(world: RecoveryWorld) -> None:
+def test_damaged_survivor_is_not_built_from(world: RecoveryHarness) -> None:
     world.keep_data_of("cp1")
     whole = world.database.to_bytes()
     world.plane.node("cp1").learn(database=whole[:8192] + bytes(4096) + whole[12288:])
@@ -88,7 +88,7 @@ def test_damaged_survivor_is_not_built_from(world: RecoveryWorld) -> None:
 
 
 @pytest.mark.slow
-def test_etcd_that_somebody_starts_again_is_stopped_before_its_data_is_moved(world: RecoveryWorld) -> None:
+def test_etcd_that_somebody_starts_again_is_stopped_before_its_data_is_moved(world: RecoveryHarness) -> None:
     """It would write on in what was set aside, and keep the port from the new member."""
     node = world.plane.node("cp2")
 
@@ -102,7 +102,7 @@ def test_etcd_that_somebody_starts_again_is_stopped_before_its_data_is_moved(wor
 
 
 @pytest.mark.slow
-def test_etcd_that_ends_at_once_is_not_waited_for_and_is_started_by_the_next_run(world: RecoveryWorld) -> None:
+def test_etcd_that_ends_at_once_is_not_waited_for_and_is_started_by_the_next_run(world: RecoveryHarness) -> None:
     """Its log is shown. Once a person has removed the cause, nothing else would start it."""
     node, begun = world.plane.node("cp2"), world.clock.monotonic()
     node.log_tail = ("panic: something",)
@@ -120,14 +120,14 @@ def test_etcd_that_ends_at_once_is_not_waited_for_and_is_started_by_the_next_run
     assert world.is_recovered()
 
 
-def test_cluster_that_does_not_come_up_is_waited_for_only_so_long(world: RecoveryWorld) -> None:
+def test_cluster_that_does_not_come_up_is_waited_for_only_so_long(world: RecoveryHarness) -> None:
     world.plane.node("cp3").on_start = lambda node: None
 
     assert "await-cluster" in str(world.fail())
     assert world.abort().state is RecoveryState.ABORTED
 
 
-def test_second_added_member_is_started_only_once_the_first_has_joined(world: RecoveryWorld) -> None:
+def test_second_added_member_is_started_only_once_the_first_has_joined(world: RecoveryHarness) -> None:
     """Each asks the other for its version, and answers that question only afterwards."""
     _, first, second = world.plane.nodes
 
@@ -140,7 +140,7 @@ def test_second_added_member_is_started_only_once_the_first_has_joined(world: Re
 
 
 @pytest.mark.slow
-def test_member_that_lies_about_its_data_fails_the_verification(world: RecoveryWorld) -> None:
+def test_member_that_lies_about_its_data_fails_the_verification(world: RecoveryHarness) -> None:
     world.cluster["m3"].diverge()
 
     failed = world.fail()
@@ -151,7 +151,7 @@ def test_member_that_lies_about_its_data_fails_the_verification(world: RecoveryW
 
 
 @pytest.mark.slow
-def test_alarm_that_came_with_the_data_keeps_the_cluster_from_counting_as_verified(world: RecoveryWorld) -> None:
+def test_alarm_that_came_with_the_data_keeps_the_cluster_from_counting_as_verified(world: RecoveryHarness) -> None:
     world.cluster.raised_alarms.append(Alarm(1, "NOSPACE"))
     assert "NOSPACE" in str(world.fail())
 
@@ -161,7 +161,7 @@ def test_alarm_that_came_with_the_data_keeps_the_cluster_from_counting_as_verifi
 
 
 @pytest.mark.slow
-def test_data_that_was_full_gets_room_before_it_is_written_to(world: RecoveryWorld) -> None:
+def test_data_that_was_full_gets_room_before_it_is_written_to(world: RecoveryHarness) -> None:
     """Every member has ended its compaction by then, or what it frees would stay in the file."""
     plan = world.rebuild_plan()
     world.cluster.raised_alarms.append(Alarm(1, "NOSPACE"))
@@ -184,7 +184,7 @@ def test_data_that_was_full_gets_room_before_it_is_written_to(world: RecoveryWor
 
 @pytest.mark.parametrize("name", ["m1", "m2"])
 @pytest.mark.slow
-def test_quota_that_is_too_small_is_told_with_what_raises_it(world: RecoveryWorld, name: str) -> None:
+def test_quota_that_is_too_small_is_told_with_what_raises_it(world: RecoveryHarness, name: str) -> None:
     """Each member has a quota and a database of its own."""
     refusal = EtcdError("mvcc: database space exceeded", subject=name, context={"reason": "no-space"})
     world.cluster[name].errors["put"] = refusal
@@ -195,7 +195,7 @@ def test_quota_that_is_too_small_is_told_with_what_raises_it(world: RecoveryWorl
     assert "alarm disarm" in told
 
 
-def test_cluster_is_verified_though_an_election_cuts_the_write_off(world: RecoveryWorld) -> None:
+def test_cluster_is_verified_though_an_election_cuts_the_write_off(world: RecoveryHarness) -> None:
     """Hashes are not asked again: up to 3.5.9 etcd has none of its compact revision once something was written."""
     asked: list[int] = []
     world.admins.cut_off.add("put")
@@ -210,7 +210,9 @@ def test_cluster_is_verified_though_an_election_cuts_the_write_off(world: Recove
     assert after - before == len(world.cluster.members)
 
 
-def test_hash_of_one_member_is_not_accepted_for_another(world: RecoveryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hash_of_one_member_is_not_accepted_for_another(
+    world: RecoveryHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A load balancer sends the hash request for m2 to m1."""
     hash_kv, cluster = FakeEtcdMember.hash_kv, world.cluster
 
@@ -232,7 +234,7 @@ def test_hash_of_one_member_is_not_accepted_for_another(world: RecoveryWorld, mo
 
 
 @pytest.fixture
-def work(world: RecoveryWorld) -> Iterator[RecoveryExecution]:
+def work(world: RecoveryHarness) -> Iterator[RecoveryExecution]:
     world.start_members()
     ports = world.recovery_ports()
     plan = world.restore_plan().model_copy(update={"expected": None})  # it changes a living cluster
@@ -248,12 +250,12 @@ def removal(member: FakeMember) -> Step:
     return RemoveMember(id="03-remove", phase=2, member=member.name, member_id=format_etcd_id(member.id), **WORDS)
 
 
-def learners(world: RecoveryWorld) -> list[int]:
+def learners(world: RecoveryHarness) -> list[int]:
     return [member.id for member in world.cluster.members if member.is_learner]
 
 
 def test_member_that_was_removed_in_this_second_is_added_in_the_next(
-    world: RecoveryWorld, work: RecoveryExecution
+    world: RecoveryHarness, work: RecoveryExecution
 ) -> None:
     """Its id would be the removed one's."""
     admin = world.admins.connect_admin(world.cluster.members[0].endpoint)
@@ -267,7 +269,7 @@ def test_member_that_was_removed_in_this_second_is_added_in_the_next(
 
 
 def test_addition_and_promotion_that_were_cut_off_are_not_asked_for_again(
-    world: RecoveryWorld, work: RecoveryExecution
+    world: RecoveryHarness, work: RecoveryExecution
 ) -> None:
     """etcd says that the request timed out, and it may be done all the same."""
     world.admins.cut_off |= {"add_learner", "promote"}
@@ -281,7 +283,7 @@ def test_addition_and_promotion_that_were_cut_off_are_not_asked_for_again(
 
 @pytest.mark.parametrize("leader", ["m1", "m3"])
 def test_learner_is_promoted_by_the_leader_where_etcd_has_users(
-    world: RecoveryWorld, work: RecoveryExecution, leader: str
+    world: RecoveryHarness, work: RecoveryExecution, leader: str
 ) -> None:
     world.admins.has_users, world.cluster.leader = True, leader
     carry_out(ADD, work)
@@ -292,7 +294,7 @@ def test_learner_is_promoted_by_the_leader_where_etcd_has_users(
     assert (learners(world), len(world.cluster.members)) == ([], 4)
 
 
-def test_member_is_not_defragmented_in_place_of_another(world: RecoveryWorld, work: RecoveryExecution) -> None:
+def test_member_is_not_defragmented_in_place_of_another(world: RecoveryHarness, work: RecoveryExecution) -> None:
     world.cluster.raise_alarm("m2", "NOSPACE")
     step = DefragmentMember(id="defragment-m2", phase=1, member="m2", endpoint=world.cluster["m1"].endpoint, **WORDS)
 
@@ -302,7 +304,7 @@ def test_member_is_not_defragmented_in_place_of_another(world: RecoveryWorld, wo
     assert "defragment" not in {call for _, call in world.cluster.calls}
 
 
-def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryWorld, work: RecoveryExecution) -> None:
+def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryHarness, work: RecoveryExecution) -> None:
     gone = world.cluster["m3"]
     world.admins.cut_off.add("remove_member")
 
@@ -311,7 +313,7 @@ def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryWorld, 
     assert [call for _, call in world.cluster.calls].count("remove_member") == 1
 
 
-def test_learner_is_taken_out_though_its_removal_is_cut_off(world: RecoveryWorld, work: RecoveryExecution) -> None:
+def test_learner_is_taken_out_though_its_removal_is_cut_off(world: RecoveryHarness, work: RecoveryExecution) -> None:
     carry_out(ADD, work)
     world.admins.cut_off.add("remove_member")
 
@@ -321,7 +323,9 @@ def test_learner_is_taken_out_though_its_removal_is_cut_off(world: RecoveryWorld
 
 
 @pytest.mark.parametrize("call", ["add_learner", "promote", "remove_member"])
-def test_change_that_comes_through_late_is_no_failure(world: RecoveryWorld, work: RecoveryExecution, call: str) -> None:
+def test_change_that_comes_through_late_is_no_failure(
+    world: RecoveryHarness, work: RecoveryExecution, call: str
+) -> None:
     """Cut off by an election, it is not in the member list yet, and then etcd refuses to do it a second time."""
     world.admins.late.add(call)
 
@@ -336,14 +340,16 @@ def test_change_that_comes_through_late_is_no_failure(world: RecoveryWorld, work
     assert len(world.cluster.members) == 3
 
 
-def test_change_that_is_refused_on_and_on_ends_with_the_reason(world: RecoveryWorld, work: RecoveryExecution) -> None:
+def test_change_that_is_refused_on_and_on_ends_with_the_reason(world: RecoveryHarness, work: RecoveryExecution) -> None:
     world.admins.too_few_started = True
 
     with pytest.raises(MemberTimeout, match="not enough started members"):
         carry_out(removal(world.cluster["m3"]), work)
 
 
-def test_missing_right_is_told_rather_than_a_member_that_is_down(world: RecoveryWorld, work: RecoveryExecution) -> None:
+def test_missing_right_is_told_rather_than_a_member_that_is_down(
+    world: RecoveryHarness, work: RecoveryExecution
+) -> None:
     """The last one that is asked may be the one that was lost, and waiting for it would help nobody."""
     first, *_, last = world.cluster.members
     for member in world.cluster.members:
@@ -354,7 +360,7 @@ def test_missing_right_is_told_rather_than_a_member_that_is_down(world: Recovery
         carry_out(removal(first), work)
 
 
-def test_history_is_compacted_though_the_answer_was_cut_off(world: RecoveryWorld, work: RecoveryExecution) -> None:
+def test_history_is_compacted_though_the_answer_was_cut_off(world: RecoveryHarness, work: RecoveryExecution) -> None:
     world.admins.cut_off.add("compact")
 
     facts = carry_out(CompactHistory(id="01-compact", phase=0, **WORDS), work)
@@ -363,7 +369,7 @@ def test_history_is_compacted_though_the_answer_was_cut_off(world: RecoveryWorld
 
 
 def test_long_work_that_an_election_cuts_off_at_its_end_is_done_again(
-    world: RecoveryWorld, work: RecoveryExecution
+    world: RecoveryHarness, work: RecoveryExecution
 ) -> None:
     """The patience is for the election, and is not used up by what went before."""
     begun, tries = world.clock.monotonic(), []
@@ -379,7 +385,7 @@ def test_long_work_that_an_election_cuts_off_at_its_end_is_done_again(
     assert len(tries) == 2
 
 
-def test_alarm_is_disarmed_though_the_answer_was_cut_off(world: RecoveryWorld, work: RecoveryExecution) -> None:
+def test_alarm_is_disarmed_though_the_answer_was_cut_off(world: RecoveryHarness, work: RecoveryExecution) -> None:
     """The second look finds none, and the journal says all the same which one it was."""
     world.cluster.raised_alarms = [Alarm(world.cluster.members[0].id, "NOSPACE")]
     world.admins.cut_off.add("disarm")
@@ -391,7 +397,7 @@ def test_alarm_is_disarmed_though_the_answer_was_cut_off(world: RecoveryWorld, w
     assert not world.cluster.raised_alarms
 
 
-def test_voter_without_its_data_is_never_let_back(world: RecoveryWorld, work: RecoveryExecution) -> None:
+def test_voter_without_its_data_is_never_let_back(world: RecoveryHarness, work: RecoveryExecution) -> None:
     """Under its old id it might vote against what it agreed to before."""
     with pytest.raises(RecoveryError) as raised:
         carry_out(ADD.model_copy(update={"member": "m2", "peer_urls": ("https://m2.example:2380",)}), work)

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.cli.output import Screen
@@ -47,7 +48,6 @@ from fakes.etcd import FakeCluster, FakeMember
 from fakes.etcd_admin import FakeAdminConnector
 from fakes.talos import FakeFleet, FakeNode
 from rows import bend, rows
-from scenarios.world import World
 
 STORED = Path(__file__).parents[1] / "unit" / "domain" / "recovery" / "stored_plans"
 ALICE = "alice@home"
@@ -83,7 +83,7 @@ class Promoter:
     def close(self) -> None: ...
 
 
-class TalosWorld(World):
+class TalosWorld(FakeEnvironment):
     """The nodes cp1 to cp3, with members a0 to a2. Steps are carried out as of `plan`, which restores on cp1."""
 
     def __init__(self, directory: Path) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from builders.planning import PlanningHarness
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.volumes import StatefulSetVolumes
@@ -24,10 +25,9 @@ from fakes.control_plane import FakeData, FakeNode
 from fakes.statefulset import Document, SetDocuments
 from rows import bend, rows
 from scenarios.assessment_rows import Lacks, Look, Row
-from scenarios.assessment_world import AssessmentWorld
 
 
-class VolumeWorld(AssessmentWorld):
+class VolumeWorld(PlanningHarness):
     """Pod etcd-N had pv-N for 30 days. Also the Kubernetes API, whose controller of volumes binds at once."""
 
     namespace = "shop"

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from builders.recovery import ALICE, BOB, RecoveryHarness, entry_count, when_done
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.errors import (
@@ -28,13 +29,12 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person, signatures_of
-from scenarios.recovery_world import ALICE, BOB, RecoveryWorld, entry_count, when_done
 
 OTHER_LOCK = RecoveryLock(recovery_id="20260820T050000Z-00000000000b", by=BOB, place="/state", since=MORNING)
 THIRD_LOCK = RecoveryLock(recovery_id="20260820T050000Z-00000000000c", by=ALICE, place="/state", since=MORNING)
 
 
-class LostCluster(RecoveryWorld):
+class LostCluster(RecoveryHarness):
     """A cluster that lost all members. Its snapshot is in the stores `main` and `offsite`."""
 
     def __init__(self, directory):

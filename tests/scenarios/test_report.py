@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from builders.environment import FakeEnvironment
 from etcd_dr.documents.monthly_report import MonthlyReportDocument
 from etcd_dr.domain.readiness.objectives import Objectives
 from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin, ReportSettings, ReportVerdict
@@ -19,7 +20,6 @@ from fakes.catalog import moment, snapshot
 from fakes.objectives import drilled
 from scenarios.documented_json import differences, examples
 from scenarios.kept_world import KeptWorld
-from scenarios.world import World
 
 HOUR = timedelta(hours=1)
 TERMS = ReportSettings(
@@ -29,7 +29,7 @@ ORIGIN = ReportOrigin(created_by="root@node-1", tool_version="0.1.0", store="s3:
 PLAIN = snapshot("2026-10-14 23:00", plain=b"x")
 
 
-def hourly(begin: str, end: str, *outages: tuple[str, str]) -> World:
+def hourly(begin: str, end: str, *outages: tuple[str, str]) -> FakeEnvironment:
     """Return a world in November with snapshots of every hour, of which retention has left the newest of each day."""
     world = KeptWorld()
     world.clock.advance((moment("2026-11-12 09:00") - world.clock.now()).total_seconds())
@@ -43,7 +43,7 @@ def hourly(begin: str, end: str, *outages: tuple[str, str]) -> World:
     return world
 
 
-def report_of(world: World, month: Month) -> MonthlyReport:
+def report_of(world: FakeEnvironment, month: Month) -> MonthlyReport:
     return build_monthly_report(read_month(world.archive, month), TERMS)
 
 

@@ -8,6 +8,7 @@ from threading import Event
 import pytest
 from prometheus_client import CollectorRegistry
 
+from builders.environment import FakeEnvironment
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.operator.requests import RequestKind, RequestResource, RequestSpec
 from etcd_dr.errors import ApiUnreachable
@@ -17,12 +18,11 @@ from etcd_dr.operator.status import StatusBoard
 from fakes.leadership import FakeLeadership
 from fakes.request_api import FakeRequestApi
 from fakes.until import until
-from scenarios.world import World
 
 GONE = ApiUnreachable("connection refused", subject="https://api")
 
 
-class ListeningWorld(World):
+class ListeningWorld(FakeEnvironment):
     """A watch of requests for snapshots, in its thread."""
 
     def __init__(self) -> None:

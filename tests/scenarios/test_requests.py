@@ -12,6 +12,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+from builders.operator import DrillingWorld
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.operator.requests import (
@@ -31,7 +32,6 @@ from etcd_dr.ports.context import Cancellation
 from fakes.request_api import FakeRequestApi
 from fakes.toolset import GivenToolset
 from rows import bend, rows
-from scenarios.operator_world import DrillingWorld
 
 TTL = timedelta(days=1)
 PHASES = ("Completed", "Failed", "Refused", "Pending")

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.errors import ConfigError, UsageError
 from fakes.signers import Person
 from scenarios.bucket_world import saved_file
-from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
 
 SAVED = """

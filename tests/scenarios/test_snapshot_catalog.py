@@ -17,7 +17,6 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import commit_snapshot
 from fakes.catalog import moment, snapshot
 from fakes.shorthand import at, written
-from rows import rows
 from scenarios.kept_world import KeptWorld
 
 
@@ -136,20 +135,25 @@ def test_strange_names_are_reported_escaped_and_hide_nothing(world: KeptWorld, n
 
 
 # What lies in the place of the manifest of the 20th; the code and words of the reason.
-BAD_MANIFESTS = {
-    "empty": (b"", ManifestInvalid.code, ""),
-    "a list": (b"[]", ManifestInvalid.code, ""),
-    "deep": (b"{" * 100_000, ManifestInvalid.code, ""),
-    "newer": (b'{"version": 2}', ManifestVersionUnknown.code, ""),
-    "no fields": (b'{"version": 1}', ManifestInvalid.code, ""),
-    "not UTF-8": (b"\xff\xfe\x00", ManifestInvalid.code, ""),
-    "huge": (b"x" * (2 << 20), "store", ""),
-    "of another snapshot": (canonical_json(snapshot(at("19")).manifest), ManifestInvalid.code, ""),
-    "of another cluster": (canonical_json(snapshot(at("20"), cluster="edge").manifest), ManifestInvalid.code, "edge"),
-}
+BAD_MANIFESTS = [
+    pytest.param(b"", ManifestInvalid.code, "", id="empty"),
+    pytest.param(b"[]", ManifestInvalid.code, "", id="a list"),
+    pytest.param(b"{" * 100_000, ManifestInvalid.code, "", id="deep"),
+    pytest.param(b'{"version": 2}', ManifestVersionUnknown.code, "", id="newer"),
+    pytest.param(b'{"version": 1}', ManifestInvalid.code, "", id="no fields"),
+    pytest.param(b"\xff\xfe\x00", ManifestInvalid.code, "", id="not UTF-8"),
+    pytest.param(b"x" * (2 << 20), "store", "", id="huge"),
+    pytest.param(canonical_json(snapshot(at("19")).manifest), ManifestInvalid.code, "", id="of another snapshot"),
+    pytest.param(
+        canonical_json(snapshot(at("20"), cluster="edge").manifest),
+        ManifestInvalid.code,
+        "edge",
+        id="of another cluster",
+    ),
+]
 
 
-@rows("body, code, words", BAD_MANIFESTS)
+@pytest.mark.parametrize(("body", "code", "words"), BAD_MANIFESTS)
 def test_bad_manifest_is_reported_and_hides_nothing(world: KeptWorld, body: bytes, code: str, words: str) -> None:
     kept, bad = plant(world, "19..20")
     world.store.plant(world.layout.manifest(bad.id), body)

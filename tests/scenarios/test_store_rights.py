@@ -6,10 +6,10 @@ import re
 from datetime import timedelta
 from pathlib import Path
 
+from builders.environment import FakeEnvironment
+from builders.recovery import RecoveryHarness
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.object_store import FakeObjectStore
-from scenarios.recovery_world import RecoveryWorld
-from scenarios.world import World
 
 PAGE = Path(__file__).parents[2] / "docs/reference/permissions.md"
 
@@ -45,7 +45,7 @@ def documented(row: str) -> set[str]:
 
 def test_recovery_needs_the_documented_rights_in_its_own_folder(tmp_path: Path) -> None:
     """Lock, journal, marker and first snapshot are written: keys that only read would stop it on the night itself."""
-    world = RecoveryWorld(tmp_path)
+    world = RecoveryHarness(tmp_path)
     plan = world.restore_plan()
     world.store.calls.clear()
 
@@ -58,7 +58,7 @@ def test_recovery_needs_the_documented_rights_in_its_own_folder(tmp_path: Path) 
 
 def test_verifying_needs_the_documented_rights(tmp_path: Path) -> None:
     """And not one to write, where nothing is to be recorded."""
-    world = World(tmp_path)
+    world = FakeEnvironment(tmp_path)
     taken = world.take().snapshot
     world.store.calls.clear()
 
@@ -70,7 +70,7 @@ def test_verifying_needs_the_documented_rights(tmp_path: Path) -> None:
 
 def test_taking_snapshots_needs_the_published_policy(tmp_path: Path) -> None:
     """With the sweep of what was interrupted. Whether the bucket has Object Lock is asked where that is allowed."""
-    world = World(tmp_path)
+    world = FakeEnvironment(tmp_path)
 
     world.take()
     sweep_uploads(world.archive, grace=timedelta(0))

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
 from etcd_dr.domain.layout import ClusterLayout
@@ -30,8 +31,6 @@ from fakes.codec import FakeEncoder
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person
-from rows import rows
-from scenarios.world import World
 
 NOON = moment("2026-08-20 12:00")
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
@@ -39,7 +38,7 @@ ON = ChangesSection(enabled=True, keep=3 * DAY)
 FAR = 10**15
 
 
-class LoggedWorld(World):
+class LoggedWorld(FakeEnvironment):
     """A snapshot every six hours, and one segment between two. A revision is a second.
 
     With a directory for their keys there is an owner, who signs the segments and alone is trusted, and a stranger.
@@ -127,7 +126,13 @@ def test_locked_segments_wait_and_a_missing_right_is_told() -> None:
     assert world.prune().failure is None
 
 
-@rows("is_sound", {"both at once": True, "whoever can write to the store could put a useless one there": False})
+@pytest.mark.parametrize(
+    "is_sound",
+    [
+        pytest.param(True, id="both at once"),
+        pytest.param(False, id="whoever can write to the store could put a useless one there"),
+    ],
+)
 def test_small_segments_go_where_a_sound_large_one_has_the_same(is_sound: bool) -> None:
     world = LoggedWorld()
     young = world.segments[-8:]
@@ -170,23 +175,36 @@ def from_another_cluster(world: LoggedWorld) -> None:
 
 
 FIRST, NEXT = NOON - 2 * DAY, int(NOON.timestamp()) + 1
-FORGED: dict[str, Callable[[LoggedWorld], object]] = {
-    "in the place of a part that was removed": over_a_gap,
-    "another object under the same name": lambda w: w.store.plant(w.key(w.ours.pop(3)), b'{"version":1}\nanything'),
-    "into the future": lambda w: w.forge(NOON, NOON + 900 * DAY),
-    "over all of ours": lambda w: w.forge(FIRST, NOON, last=FAR),
-    "as if ours had come before the snapshots": lambda w: w.forge(
-        NOON - 900 * DAY, NOON - 899 * DAY, first=1, last=FAR
-    ),
-    "a time in which nothing was written": lambda w: w.forge(NOON, NOON + DAY, first=NEXT, last=NEXT - 1),
-    "ours in another stretch": lambda w: w.copy(w.ours[0], recording_id=w.taken[4].id),
-    "ours from another cluster": from_another_cluster,
-    "ours under a name that says more": lambda w: w.copy(w.ours[0], name=SegmentName(NEXT, FAR, NOON, NOON + DAY)),
-    "each hides the ones before": lambda w: [w.forge(FIRST, NOON + number * HOUR) for number in range(1, 20)],
-}
 
 
-@rows("forge", FORGED)
+@pytest.mark.parametrize(
+    "forge",
+    [
+        pytest.param(over_a_gap, id="in the place of a part that was removed"),
+        pytest.param(
+            lambda w: w.store.plant(w.key(w.ours.pop(3)), b'{"version":1}\nanything'),
+            id="another object under the same name",
+        ),
+        pytest.param(lambda w: w.forge(NOON, NOON + 900 * DAY), id="into the future"),
+        pytest.param(lambda w: w.forge(FIRST, NOON, last=FAR), id="over all of ours"),
+        pytest.param(
+            lambda w: w.forge(NOON - 900 * DAY, NOON - 899 * DAY, first=1, last=FAR),
+            id="as if ours had come before the snapshots",
+        ),
+        pytest.param(
+            lambda w: w.forge(NOON, NOON + DAY, first=NEXT, last=NEXT - 1), id="a time in which nothing was written"
+        ),
+        pytest.param(lambda w: w.copy(w.ours[0], recording_id=w.taken[4].id), id="ours in another stretch"),
+        pytest.param(from_another_cluster, id="ours from another cluster"),
+        pytest.param(
+            lambda w: w.copy(w.ours[0], name=SegmentName(NEXT, FAR, NOON, NOON + DAY)),
+            id="ours under a name that says more",
+        ),
+        pytest.param(
+            lambda w: [w.forge(FIRST, NOON + number * HOUR) for number in range(1, 20)], id="each hides the ones before"
+        ),
+    ],
+)
 def test_what_no_trusted_signer_wrote_covers_nothing(signed: LoggedWorld, forge: Callable[..., object]) -> None:
     """What was taken away is a gap, the recording goes on where ours ends, and retention removes none of ours."""
     forge(signed)

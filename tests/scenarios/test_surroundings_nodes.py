@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import FakeEnvironment
+from builders.planning import PlanningHarness
 from etcd_dr.adapters.companions import NodeCompanionSource
 from etcd_dr.adapters.kubernetes.encryption import parse_encryption_config, read_keys
 from etcd_dr.config.target import Target
@@ -30,8 +32,6 @@ from fakes.control_plane import FakeControlPlane
 from fakes.node_keys import NodeAuthority, NodeKey
 from fakes.sealed_values import encryption_config
 from rows import bend, rows
-from scenarios.assessment_world import AssessmentWorld
-from scenarios.world import World
 
 SA_KEY, SA_PUB, CA = (f"/etc/kubernetes/pki/{name}" for name in ("sa.key", "sa.pub", "ca.crt"))
 ENC, MANIFEST = "/etc/kubernetes/enc/enc.yaml", "/etc/kubernetes/manifests/kube-apiserver.yaml"
@@ -53,7 +53,7 @@ def api_server(*more: str, issuer: str = "https://kubernetes.default.svc") -> by
     return "\n".join(["spec:", "  containers:", "  - command:", "    - kube-apiserver", *lines, ""]).encode()
 
 
-class KubernetesNodes(World):
+class KubernetesNodes(FakeEnvironment):
     """Three nodes with the files that kubeadm gives them: one key for service accounts, and one authority."""
 
     def __init__(self, directory: Path) -> None:
@@ -225,7 +225,7 @@ def test_all_is_what_was_said_to_differ(world: KubernetesNodes) -> None:
 def test_node_that_was_built_anew_gets_the_others_key_before_its_api_server_starts(world: KubernetesNodes) -> None:
     """The newest snapshot has its wrong one already; it would answer 401 to a third of all requests."""
     found = bend(world, "new_key cp1; save").choose(SA_KEY, SA_PUB)
-    cluster = bend(AssessmentWorld(), "wipe cp1; cluster.leader=cp2")
+    cluster = bend(PlanningHarness(), "wipe cp1; cluster.leader=cp2")
     survey, key = cluster.assess(), MissingCompanions(replaced=found, snapshot_id=str(world.snapshot.id))
     origin = PlanAuthor("test", "0", cluster.context).new_origin()
 

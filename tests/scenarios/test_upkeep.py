@@ -11,6 +11,9 @@ from typing import Any
 
 import pytest
 
+from builders.environment import FakeEnvironment
+from builders.operator import OperatorHarness, scrape
+from builders.recovery import RecoveryHarness
 from etcd_dr.domain.defragmentation import Defragmentation, MaintenanceRecord
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.maintenance.plan import NodeLimits
@@ -29,15 +32,12 @@ from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.clock import UnhurriedClock
 from fakes.leadership import FakeLeadership
 from rows import rows
-from scenarios.operator_world import OperatorWorld, scrape
-from scenarios.recovery_world import RecoveryWorld
-from scenarios.world import World
 
 LIMITS = Thresholds(fragmented_min_bytes=100)
 DAY = 24 * 3600
 
 
-class UpkeepWorld(OperatorWorld):
+class UpkeepWorld(OperatorHarness):
     """Each member has 1,000 of 10,000 bytes in use, and keeps `shrinks_to`. `during` and `in_pause` happen meanwhile."""
 
     shrinks_to, free_bytes, liveness_seconds = 1_000, None, None
@@ -114,7 +114,7 @@ class _Admin:
     def close(self) -> None: ...
 
 
-def begin_elsewhere(world: World, seconds: float = 150) -> None:
+def begin_elsewhere(world: FakeEnvironment, seconds: float = 150) -> None:
     now = world.clock.now()
     begun = Defragmentation(member="m2", member_id="2", by="bob", begun_at=now, seconds=seconds, before_bytes=1)
     write_maintenance_record(world.archive, MaintenanceRecord(under_way=begun))
@@ -284,9 +284,12 @@ def test_failure_spares_all_members_for_a_day(world: UpkeepWorld) -> None:
     assert world.operate() == ["m2"]
 
 
-@rows("ends_after, waits", {"until it is done": (5, 5), "until its time is over": (None, 90)})
+@pytest.mark.parametrize(
+    ("ends_after", "waits"),
+    [pytest.param(5, 5, id="until it is done"), pytest.param(None, 90, id="until its time is over")],
+)
 def test_snapshot_of_another_process_waits(tmp_path: Path, ends_after: int | None, waits: int) -> None:
-    world, pauses = World(tmp_path, keys=20), []
+    world, pauses = FakeEnvironment(tmp_path, keys=20), []
 
     def pause(seconds: float) -> None:
         pauses.append(world.clock.advance(seconds))
@@ -302,7 +305,7 @@ def test_snapshot_of_another_process_waits(tmp_path: Path, ends_after: int | Non
 
 @pytest.mark.slow
 def test_recovery_waits_for_the_member_that_is_being_defragmented(tmp_path: Path) -> None:
-    world = RecoveryWorld(tmp_path)
+    world = RecoveryHarness(tmp_path)
     plan = world.restore_plan()
     begin_elsewhere(world, seconds=20)
 

@@ -9,11 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine, Done
 from etcd_dr.hints import hint_commands
 from fakes.backup_files import flipped, snapshot_bytes, zipped
 from real.peers.age_plugin import install
-from rows import rows
-from scenarios.command_line import CommandLine, Done
 from scenarios.documented_json import differences, examples
 from scenarios.file_traces import file_traces
 
@@ -118,15 +117,21 @@ def test_configured_cluster_keeps_its_proofs(place: Place) -> None:
     assert health.out.startswith("OK edge: only backups are monitored, because no members are")
 
 
-MISTAKES = {
-    "no store for proofs": ("watch: {store: theirs}", "and set `store: proofs` for the cluster"),
-    "proofs among theirs": ("store: theirs, watch: {store: theirs}", "`store` must differ from `watch.store`"),
-    "an unknown store": ("watch: {store: nowhere}", "store 'nowhere' is not defined in stores (defined: theirs)"),
-    "no store at all": ("etcd: {endpoints: ['http://h:2379']}", "store is required"),
-}
-
-
-@rows("cluster, complaint", MISTAKES)
+@pytest.mark.parametrize(
+    ("cluster", "complaint"),
+    [
+        pytest.param("watch: {store: theirs}", "and set `store: proofs` for the cluster", id="no store for proofs"),
+        pytest.param(
+            "store: theirs, watch: {store: theirs}", "`store` must differ from `watch.store`", id="proofs among theirs"
+        ),
+        pytest.param(
+            "watch: {store: nowhere}",
+            "store 'nowhere' is not defined in stores (defined: theirs)",
+            id="an unknown store",
+        ),
+        pytest.param("etcd: {endpoints: ['http://h:2379']}", "store is required", id="no store at all"),
+    ],
+)
 def test_nothing_is_written_to_a_watched_store_by_mistake(place: Place, cluster: str, complaint: str) -> None:
     place.configure(f"clusters: [{{name: a, {cluster}}}]\nstores: [{{name: theirs, directory: {{path: /x}}}}]\n")
 

@@ -11,8 +11,10 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import pytest
 import zstandard
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
 from etcd_dr.config.cluster import ObjectivesSection, WatchSection
 from etcd_dr.config.stores import StoreSection
@@ -40,8 +42,6 @@ from fakes.backup_files import snapshot_bytes, tarred, zipped
 from fakes.catalog import moment
 from fakes.object_store import FakeObjectStore
 from fakes.toolset import GivenToolset
-from rows import rows
-from scenarios.world import World
 
 NOON, HOUR = moment("2026-08-20 12:00"), timedelta(hours=1)
 PLAIN = snapshot_bytes()
@@ -67,7 +67,7 @@ class StoreOfAnotherTool:
         raise AssertionError(f"{name} was asked of a store that is only watched")
 
 
-class WatchWorld(World):
+class WatchWorld(FakeEnvironment):
     """The operator over the `backups` of another tool; proofs are kept in the `own` store."""
 
     layout = ClusterLayout(prefix="proofs", cluster="edge")
@@ -185,20 +185,24 @@ def test_restart_reads_nothing_twice(world: WatchWorld) -> None:
     assert set(world.other.reads.values()) == {1}
 
 
-FORMATS = {
-    "k3s": ("etcd-snapshot-node-1-1787180400", PLAIN),
-    "k3s, compressed": ("on-demand-node-2-1787180400.zip", zipped({"etcd-snapshot": PLAIN})),
-    "rke": ("2026-08-20T03:00:00Z_etcd.zip", zipped({"etcd-snapshot": PLAIN})),
-    "OpenShift": ("snapshot_2026-08-20_030000.db", PLAIN),
-    "talos-backup": ("edge-2026-08-20T03:00:00Z.snap.zst", zstandard.compress(PLAIN)),
-    "kops": ("etcd/main/2026-08-20T03:00:00Z-000001/etcd.backup.gz", gzip.compress(PLAIN)),
-    "Gardener": ("v2/Full-00000000-00000050-1787194800.gz", gzip.compress(PLAIN)),
-    "tar czf": ("nightly.tar.gz", gzip.compress(tarred({"backup/README": b"from cron\n", "backup/etcd.db": PLAIN}))),
-    "copied from a data directory": ("db", PLAIN[:-32]),
-}
-
-
-@rows("name, body", FORMATS)
+@pytest.mark.parametrize(
+    ("name", "body"),
+    [
+        pytest.param("etcd-snapshot-node-1-1787180400", PLAIN, id="k3s"),
+        pytest.param("on-demand-node-2-1787180400.zip", zipped({"etcd-snapshot": PLAIN}), id="k3s, compressed"),
+        pytest.param("2026-08-20T03:00:00Z_etcd.zip", zipped({"etcd-snapshot": PLAIN}), id="rke"),
+        pytest.param("snapshot_2026-08-20_030000.db", PLAIN, id="OpenShift"),
+        pytest.param("edge-2026-08-20T03:00:00Z.snap.zst", zstandard.compress(PLAIN), id="talos-backup"),
+        pytest.param("etcd/main/2026-08-20T03:00:00Z-000001/etcd.backup.gz", gzip.compress(PLAIN), id="kops"),
+        pytest.param("v2/Full-00000000-00000050-1787194800.gz", gzip.compress(PLAIN), id="Gardener"),
+        pytest.param(
+            "nightly.tar.gz",
+            gzip.compress(tarred({"backup/README": b"from cron\n", "backup/etcd.db": PLAIN})),
+            id="tar czf",
+        ),
+        pytest.param("db", PLAIN[:-32], id="copied from a data directory"),
+    ],
+)
 def test_file_is_proven_and_opened_where_it_lies(world: WatchWorld, name: str, body: bytes) -> None:
     """Whatever the envelope is, a later reader undoes it from the stored object alone."""
     world.write(name, body, hours_ago=2)
@@ -308,16 +312,22 @@ def test_one_file_that_may_not_be_read_hides_no_other(world: WatchWorld) -> None
     assert (world.names, world.findings) == (["a.db", "etcd-2026-08-20.db"], {})
 
 
-REFUSALS = {
-    "an archive tier": (StoreError("lies in an archive tier", next_step="Bring it back."), ["read"]),
-    "a failing disk": (StoreError("the file system failed (EIO)", next_step="See dmesg."), ["read", "head"]),
-    "no answer": (StoreUnreachable("no answer in time", next_step="Try again."), ["read"]),
-    "a bug": (EtcdDrError("unexpected ValueError", next_step="Report it."), ["read"]),
-    "no room": (LocalStorageFull("36 MB free, a scratch copy needs 8000 MB", next_step="Free some space."), ["read"]),
-}
-
-
-@rows("refusal, operations", REFUSALS)
+@pytest.mark.parametrize(
+    ("refusal", "operations"),
+    [
+        pytest.param(StoreError("lies in an archive tier", next_step="Bring it back."), ["read"], id="an archive tier"),
+        pytest.param(
+            StoreError("the file system failed (EIO)", next_step="See dmesg."), ["read", "head"], id="a failing disk"
+        ),
+        pytest.param(StoreUnreachable("no answer in time", next_step="Try again."), ["read"], id="no answer"),
+        pytest.param(EtcdDrError("unexpected ValueError", next_step="Report it."), ["read"], id="a bug"),
+        pytest.param(
+            LocalStorageFull("36 MB free, a scratch copy needs 8000 MB", next_step="Free some space."),
+            ["read"],
+            id="no room",
+        ),
+    ],
+)
 def test_one_unreadable_file_ends_no_round(world: WatchWorld, refusal: EtcdDrError, operations: list[str]) -> None:
     """Whatever the reason: it is told, with what to do, and the file is read when that is over."""
     world.write("etcd-2.db", hours_ago=1)

@@ -13,7 +13,6 @@ from etcd_dr.domain.usage import MAX_USAGE_ROWS, StoredUsage, Usage
 from fakes.bolt_file import BoltFile, Shape
 from fakes.codec import FakeEncoder
 from fakes.etcd_history import EtcdHistory
-from rows import rows
 from scenarios.snapshot_world import SnapshotWorld
 
 
@@ -38,29 +37,33 @@ def counted(history: EtcdHistory, shape: Shape, *, with_hash_kv: bool = False) -
     return status.usage
 
 
-NAMED = {
-    "kinds are called as kubectl calls them": (
-        "/registry/minions/a /registry/services/specs/shop/a /registry/cert-manager.io/issuers/shop/a",
-        {("nodes", "(all)"), ("services", "shop"), ("issuers.cert-manager.io", "shop")},
-    ),
-    "what is no kind keeps its prefix": (
-        "/registry/pods/shop/a /registry/masterleases/a /registry/health compact_rev_key",
-        {("pods", "shop"), ("/registry/masterleases/", ""), ("/registry/ (other)", ""), ("(other)", "")},
-    ),
-    "clusters that share an etcd are told apart": (
-        "/registry/pods/shop/a /k/a/pods/shop/a /k/a/namespaces/shop /k/a/ranges/ips",
-        {("/registry: pods", "shop"), ("/k/a: pods", "shop"), ("/k/a: namespaces", "(all)"), ("/k/a/ranges/", "")},
-    ),
-    "services of APISIX are not those of Kubernetes": (
-        "/apisix/services/1 /apisix/secrets/vault/1 by-dev/meta/root-coord/1",
-        {("/apisix/services/",), ("/apisix/secrets/vault/",), ("by-dev/meta/root-coord/",)},
-    ),
-    "keys without a folder": ("a /b / c0", {("(all)",)}),
-    "no keys": ("", set()),
-}
-
-
-@rows("keys, names", NAMED)
+@pytest.mark.parametrize(
+    ("keys", "names"),
+    [
+        pytest.param(
+            "/registry/minions/a /registry/services/specs/shop/a /registry/cert-manager.io/issuers/shop/a",
+            {("nodes", "(all)"), ("services", "shop"), ("issuers.cert-manager.io", "shop")},
+            id="kinds are called as kubectl calls them",
+        ),
+        pytest.param(
+            "/registry/pods/shop/a /registry/masterleases/a /registry/health compact_rev_key",
+            {("pods", "shop"), ("/registry/masterleases/", ""), ("/registry/ (other)", ""), ("(other)", "")},
+            id="what is no kind keeps its prefix",
+        ),
+        pytest.param(
+            "/registry/pods/shop/a /k/a/pods/shop/a /k/a/namespaces/shop /k/a/ranges/ips",
+            {("/registry: pods", "shop"), ("/k/a: pods", "shop"), ("/k/a: namespaces", "(all)"), ("/k/a/ranges/", "")},
+            id="clusters that share an etcd are told apart",
+        ),
+        pytest.param(
+            "/apisix/services/1 /apisix/secrets/vault/1 by-dev/meta/root-coord/1",
+            {("/apisix/services/",), ("/apisix/secrets/vault/",), ("by-dev/meta/root-coord/",)},
+            id="services of APISIX are not those of Kubernetes",
+        ),
+        pytest.param("a /b / c0", {("(all)",)}, id="keys without a folder"),
+        pytest.param("", set(), id="no keys"),
+    ],
+)
 def test_rows_are_named(keys: str, names: set[tuple[str, ...]]) -> None:
     history = EtcdHistory()
     history.transact([(key.encode(), b"value") for key in keys.split()])
@@ -100,14 +103,16 @@ def test_few_large_values_are_found_among_many_namespaces() -> None:
     ]
 
 
-KEPT = {
-    "encrypted data keep their names": (("age1key",), False, ["/registry/pods/", ""]),
-    "unless they are asked for": (("age1key",), True, ["/registry/pods/default/", "/customers/acme/"]),
-    "data in clear have them anyway": ((), False, ["/registry/pods/default/", "/customers/acme/"]),
-}
-
-
-@rows("recipients, names_in_clear, prefixes", KEPT)
+@pytest.mark.parametrize(
+    ("recipients", "names_in_clear", "prefixes"),
+    [
+        pytest.param(("age1key",), False, ["/registry/pods/", ""], id="encrypted data keep their names"),
+        pytest.param(
+            ("age1key",), True, ["/registry/pods/default/", "/customers/acme/"], id="unless they are asked for"
+        ),
+        pytest.param((), False, ["/registry/pods/default/", "/customers/acme/"], id="data in clear have them anyway"),
+    ],
+)
 def test_manifest(tmp_path: Path, recipients: tuple[str, ...], names_in_clear: bool, prefixes: list[str]) -> None:
     world = SnapshotWorld(tmp_path, keys=20)
     world.database.put(b"/customers/acme/a", bytes(100))

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import ALICE, FakeEnvironment
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.signatures import SignatureStatus, SignedRecord
@@ -19,16 +20,15 @@ from fakes.codec import FakeDecoder
 from fakes.etcd_database import EtcdDatabase
 from fakes.signers import Person, signatures_of
 from rows import bend
-from scenarios.world import ALICE, World
 
 NEW_ID = 0x1234
 Change = Callable[[EtcdDatabase], EtcdDatabase]
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
+def world(tmp_path: Path) -> FakeEnvironment:
     """An operator: it encrypts, and cannot decrypt."""
-    world = World(tmp_path, keys=100)
+    world = FakeEnvironment(tmp_path, keys=100)
     world.decoder = FakeDecoder(identities=())
     return world
 
@@ -89,7 +89,7 @@ def rewritten(database: EtcdDatabase) -> EtcdDatabase:
     ],
 )
 def test_cluster_is_known_by_its_content(
-    world: World, before: EtcdDatabase | None, change: Change, cluster_id: int | None, why_not: str
+    world: FakeEnvironment, before: EtcdDatabase | None, change: Change, cluster_id: int | None, why_not: str
 ) -> None:
     """The same one goes on by itself, and says so once; of another one nothing is kept, and a person can decide otherwise."""
     world.share(before or world.database)
@@ -117,7 +117,7 @@ def test_cluster_is_known_by_its_content(
     assert not again.warnings
 
 
-def test_older_moment_goes_on_under_its_revisions(world: World) -> None:
+def test_older_moment_goes_on_under_its_revisions(world: FakeEnvironment) -> None:
     """k3s restores without raising them: what the newest snapshot has there is another history."""
     then = deepcopy(world.database)
     world.take()
@@ -137,7 +137,7 @@ def test_older_moment_goes_on_under_its_revisions(world: World) -> None:
 @pytest.mark.parametrize("can_open", [True, False])
 @pytest.mark.parametrize("change", [restored, other])
 def test_snapshot_of_an_earlier_release_is_opened_where_that_is_possible(
-    world: World, can_open: bool, change: Change
+    world: FakeEnvironment, can_open: bool, change: Change
 ) -> None:
     """Its manifest has nothing noted down. Where it cannot be opened, a person brings the key, or decides."""
     taken = world.take().snapshot.manifest
@@ -156,7 +156,7 @@ def test_snapshot_of_an_earlier_release_is_opened_where_that_is_possible(
         assert ("--identity" in refused.value.next_step) is not can_open
 
 
-def test_manifest_tells_no_key_and_confirms_no_guess(world: World) -> None:
+def test_manifest_tells_no_key_and_confirms_no_guess(world: FakeEnvironment) -> None:
     """Manifests are not encrypted: of a record there is one byte of a digest."""
     world.database.put(b"/app/password", b"hunter2")
     world.share(world.database)
@@ -170,7 +170,7 @@ def test_manifest_tells_no_key_and_confirms_no_guess(world: World) -> None:
     assert Manifest.model_validate(json.loads(canonical_json(manifest))) == manifest
 
 
-def test_first_snapshot_claims_the_prefix_and_the_first_one_with_a_key_signs_the_claim(world: World) -> None:
+def test_first_snapshot_claims_the_prefix_and_the_first_one_with_a_key_signs_the_claim(world: FakeEnvironment) -> None:
     """An event says so, and the save after that finds nothing to do."""
     world.take()
     marker = ClusterMarker.model_validate(json.loads(world.store.body(world.layout.marker)))
@@ -188,12 +188,12 @@ def test_first_snapshot_claims_the_prefix_and_the_first_one_with_a_key_signs_the
     assert [event.fields["change"] for event in world.events.of("prefix.claimed")] == ["created", "signed"]
 
 
-def trust_owner(world: World, *, has_key: bool = True) -> None:
+def trust_owner(world: FakeEnvironment, *, has_key: bool = True) -> None:
     owner = Person(world.directory, "owner")
     world.store.signatures = signatures_of(world.directory, signing=owner if has_key else None, trusting=[owner])
 
 
-def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: World) -> None:
+def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: FakeEnvironment) -> None:
     """It might be another cluster's in earnest; the error says that nobody vouches for it, and the way on signs it."""
     trust_owner(world)
     forged = ClusterMarker(
@@ -209,7 +209,7 @@ def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: World) -
     assert SignedRecord.of(world.store.body(world.layout.marker)).signature
 
 
-def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: World) -> None:
+def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: FakeEnvironment) -> None:
     """Saved by hand before an upgrade, it looks proven, and no recovery would take it."""
     trust_owner(world, has_key=False)
 
@@ -220,7 +220,7 @@ def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: Wo
     assert warning.endswith(f"snapshot sign --cluster prod {unsigned.snapshot.id}")
 
 
-def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: World) -> None:
+def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: FakeEnvironment) -> None:
     """That it may vanish unseen is an event."""
     trust_owner(world)
     world.store.fail_key("newest.json", StoreDenied("not allowed"))
@@ -231,7 +231,7 @@ def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: World) -> None
     assert world.events.of("snapshot.not_named")[0].fields["error_code"] == "store.denied"
 
 
-def test_old_cluster_after_a_recovery_is_warned_about(world: World) -> None:
+def test_old_cluster_after_a_recovery_is_warned_about(world: FakeEnvironment) -> None:
     """A straggler of the cluster before the recovery may still be running."""
     world.take()
     old = world.cluster.cluster_id
@@ -244,7 +244,7 @@ def test_old_cluster_after_a_recovery_is_warned_about(world: World) -> None:
     assert any("recovery" in warning for warning in outcome.warnings)
 
 
-def test_order_and_then_the_marker_decide_between_endpoints_of_two_clusters(world: World) -> None:
+def test_order_and_then_the_marker_decide_between_endpoints_of_two_clusters(world: FakeEnvironment) -> None:
     """A recovery knows which one it works on, also where the other has the majority; that is left out with a reason."""
     bend(world, "cluster.m1.cluster_id=0x9999; cluster.m2.cluster_id=0x9999")
 
@@ -254,7 +254,7 @@ def test_order_and_then_the_marker_decide_between_endpoints_of_two_clusters(worl
     assert any("9999" in refused.reason for refused in later.choice.rejected)
 
 
-def test_a_damaged_marker_says_how_to_mend_it(world: World) -> None:
+def test_a_damaged_marker_says_how_to_mend_it(world: FakeEnvironment) -> None:
     """Nothing is saved below a prefix of unknown ownership, and the way out is one deletion."""
     world.store.plant(world.layout.marker, b"x")
 

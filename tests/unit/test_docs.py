@@ -13,9 +13,11 @@ from textwrap import dedent
 from typing import Any
 
 import click
+import pytest
 import yaml
 from pydantic import ValidationError
 
+from builders.command_line import Stream
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.cli import program
 from etcd_dr.cli.process import Process
@@ -26,8 +28,6 @@ from etcd_dr.config.model import Config
 from etcd_dr.domain.health.findings.evaluation import finding_codes
 from etcd_dr.domain.validation_messages import describe_validation_errors
 from etcd_dr.errors import UsageError
-from rows import rows
-from scenarios.command_line import Stream
 from scenarios.documented_json import examples
 from tools import alerts_page, chart_checks, chart_schema, commands_page, errors_page, json_output_page
 from tools.chart_values_page import README, render_readme
@@ -37,18 +37,19 @@ from tools.json_output_page import EVIDENCE
 
 ROOT = Path(__file__).parents[2]
 
-GENERATED = {
-    "commands": (commands_page.PAGE, commands_page.render_page),
-    "answers": (json_output_page.PAGE, json_output_page.render_page),
-    "exit statuses": (errors_page.PAGE, errors_page.render_page),
-    "alerts": (alerts_page.PAGE, alerts_page.render_page),
-    "the chart's schema": (chart_schema.SCHEMA, chart_schema.schema_text),
-    "the chart's checks": (chart_checks.CHECKS, chart_checks.checks_text),
-    "the chart's values": (README, lambda: render_readme(README.read_text(encoding="utf-8"))),
-}
 
-
-@rows("file, generate", GENERATED)
+@pytest.mark.parametrize(
+    ("file", "generate"),
+    [
+        pytest.param(commands_page.PAGE, commands_page.render_page, id="commands"),
+        pytest.param(json_output_page.PAGE, json_output_page.render_page, id="answers"),
+        pytest.param(errors_page.PAGE, errors_page.render_page, id="exit statuses"),
+        pytest.param(alerts_page.PAGE, alerts_page.render_page, id="alerts"),
+        pytest.param(chart_schema.SCHEMA, chart_schema.schema_text, id="the chart's schema"),
+        pytest.param(chart_checks.CHECKS, chart_checks.checks_text, id="the chart's checks"),
+        pytest.param(README, lambda: render_readme(README.read_text(encoding="utf-8")), id="the chart's values"),
+    ],
+)
 def test_generated_file_is_current(file: Path, generate: Callable[[], str]) -> None:
     """After a change: make pages, or make chart."""
     assert file.read_text(encoding="utf-8") == generate()

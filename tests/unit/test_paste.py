@@ -5,13 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from etcd_dr.cli.request import wrap_in_kubectl_exec
 from etcd_dr.commands import GlobalOptions
 from etcd_dr.domain.operator.requests import RequestKind, RequestResource
 from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import MORNING
-from rows import rows
 
 KEYS = {"recipient": ["age1x"], "identity": [Path("key")], "no_encryption": True}
 FULL = HintCompleter(
@@ -28,32 +29,55 @@ OWN, TLS = (
 VARIABLE, SET = HintCompleter(etcdctl_flags="--user=root", has_endpoints_variable=True), "ETCDCTL_ENDPOINTS=https://m1"
 SECURE, PLAIN = "etcdctl --endpoints=https://m1 defrag", "etcdctl --endpoints=http://m1 defrag"
 
-COMMANDS = {
-    "the place, quoted and without the password": (FULL, LIST, f"{LIST} {PLACE}"),
-    "before a pipe": (FULL, f"{LIST} | grep --store x", f"{LIST} {PLACE} | grep --store x"),
-    "two commands": (FULL, f"{LIST} && etcd-dr health", f"{LIST} {PLACE} && etcd-dr health {PLACE}"),
-    "recipients": (FULL, "etcd-dr snapshot save", f"etcd-dr snapshot save {PLACE} --recipient age1x --no-encryption"),
-    "identities": (FULL, "etcd-dr snapshot verify x", f"etcd-dr snapshot verify {PLACE} --identity key x"),
-    "the operator takes the file alone": (FULL, "etcd-dr operator", "etcd-dr operator --config '/my file'"),
-    "its own word counts": (FULL, f"{LIST} --cluster a", f"{LIST} {PLACE.replace(' --cluster prod', '')} --cluster a"),
-    "the version needs nothing": (FULL, "etcd-dr version", None),
-    "nor does help": (FULL, "etcd-dr snapshot fetch --help", None),
-    "no options, as in the documentation": (HintCompleter(GlobalOptions().specified()), LIST, None),
-    "the way to Talos": (TALOS, "etcd-dr doctor", "etcd-dr doctor --talosconfig /t --context prod --nodes a,b"),
-    "an unchecked member": (SLOW, "etcd-dr health", f"etcd-dr health --insecure-skip-tls-verify {TIMES}"),
-    "which a recovery refuses": (SLOW, "etcd-dr recover run", f"etcd-dr recover run {TIMES}"),
-    "options of one command": (OWN, f"{RESUME} y --take-over", f"{RESUME} --trust-unsigned x y --take-over"),
-    "are for no other": (OWN, "etcd-dr recover status", None),
-    "etcdctl gets certificates": (TLS, SECURE, "etcdctl --cacert=/ca --endpoints=https://m1 defrag"),
-    "not without TLS": (TLS, PLAIN, None),
-    "nor where it has its own": (TLS, "exec x etcdctl --cacert=/a --endpoints=https://m1 defrag", None),
-    "nor in a pod": (TLS, f"kubectl exec x -- {SECURE}", None),
-    "flag and variable conflict": (VARIABLE, SECURE, f"{SET} etcdctl --user=root defrag"),
-    "also without TLS": (VARIABLE, f"a; {PLAIN}", "a; ETCDCTL_ENDPOINTS=http://m1 etcdctl defrag"),
-}
 
-
-@rows("paste, line, completed", COMMANDS)
+@pytest.mark.parametrize(
+    ("paste", "line", "completed"),
+    [
+        pytest.param(FULL, LIST, f"{LIST} {PLACE}", id="the place, quoted and without the password"),
+        pytest.param(FULL, f"{LIST} | grep --store x", f"{LIST} {PLACE} | grep --store x", id="before a pipe"),
+        pytest.param(FULL, f"{LIST} && etcd-dr health", f"{LIST} {PLACE} && etcd-dr health {PLACE}", id="two commands"),
+        pytest.param(
+            FULL,
+            "etcd-dr snapshot save",
+            f"etcd-dr snapshot save {PLACE} --recipient age1x --no-encryption",
+            id="recipients",
+        ),
+        pytest.param(
+            FULL, "etcd-dr snapshot verify x", f"etcd-dr snapshot verify {PLACE} --identity key x", id="identities"
+        ),
+        pytest.param(
+            FULL, "etcd-dr operator", "etcd-dr operator --config '/my file'", id="the operator takes the file alone"
+        ),
+        pytest.param(
+            FULL,
+            f"{LIST} --cluster a",
+            f"{LIST} {PLACE.replace(' --cluster prod', '')} --cluster a",
+            id="its own word counts",
+        ),
+        pytest.param(FULL, "etcd-dr version", None, id="the version needs nothing"),
+        pytest.param(FULL, "etcd-dr snapshot fetch --help", None, id="nor does help"),
+        pytest.param(HintCompleter(GlobalOptions().specified()), LIST, None, id="no options, as in the documentation"),
+        pytest.param(
+            TALOS, "etcd-dr doctor", "etcd-dr doctor --talosconfig /t --context prod --nodes a,b", id="the way to Talos"
+        ),
+        pytest.param(
+            SLOW, "etcd-dr health", f"etcd-dr health --insecure-skip-tls-verify {TIMES}", id="an unchecked member"
+        ),
+        pytest.param(SLOW, "etcd-dr recover run", f"etcd-dr recover run {TIMES}", id="which a recovery refuses"),
+        pytest.param(
+            OWN, f"{RESUME} y --take-over", f"{RESUME} --trust-unsigned x y --take-over", id="options of one command"
+        ),
+        pytest.param(OWN, "etcd-dr recover status", None, id="are for no other"),
+        pytest.param(TLS, SECURE, "etcdctl --cacert=/ca --endpoints=https://m1 defrag", id="etcdctl gets certificates"),
+        pytest.param(TLS, PLAIN, None, id="not without TLS"),
+        pytest.param(
+            TLS, "exec x etcdctl --cacert=/a --endpoints=https://m1 defrag", None, id="nor where it has its own"
+        ),
+        pytest.param(TLS, f"kubectl exec x -- {SECURE}", None, id="nor in a pod"),
+        pytest.param(VARIABLE, SECURE, f"{SET} etcdctl --user=root defrag", id="flag and variable conflict"),
+        pytest.param(VARIABLE, f"a; {PLAIN}", "a; ETCDCTL_ENDPOINTS=http://m1 etcdctl defrag", id="also without TLS"),
+    ],
+)
 def test_commands_are_ready_to_be_pasted(paste: HintCompleter, line: str, completed: str | None) -> None:
     assert paste.complete(hint("Run:", ShellCommand(line))) == hint("Run:", ShellCommand(completed or line))
 

@@ -15,7 +15,6 @@ from etcd_dr.ports.files import CompanionSource, GatheredFiles
 from etcd_dr.workflows.companions import find_missing_companions
 from fakes.control_plane import FakeControlPlane
 from fakes.shorthand import companions
-from rows import rows
 
 
 @pytest.fixture
@@ -35,24 +34,23 @@ def gather(source: CompanionSource, **limits: int) -> GatheredFiles:
 
 ALL, GONE = "ca.crt ca.key etcd/ca.key", "No such file or directory"
 # Paths below pki, limits, the files that are taken, and words of the reason of each that is not.
-LOCAL = {
-    "a directory with all below it, each once": (". ca.key", {}, ALL, {}),
-    "a pattern": ("*.key", {}, "ca.key", {}),
-    "a pattern across directories": ("**/*.key", {}, "ca.key etcd/ca.key", {}),
-    "what is not there": ("gone *.no ca.crt", {}, "ca.crt", {"gone": GONE, "*.no": "no files match"}),
-    "kubelet's certificates are links": ("../link ../dead", {}, "link", {"dead": GONE}),
-    "a pipe does not hold us up": ("../pipe", {}, "", {"pipe": "not a regular file"}),
-    "a wrong path takes no disk along": ("../large ca.crt", {"total_bytes": 50}, "ca.crt", {"large": "50 bytes"}),
-    "too many files": (
-        ".",
-        {"files": 2},
-        "ca.crt ca.key",
-        {"etcd/ca.key": "too many companion files (limit: 2)"},
+LOCAL = [
+    pytest.param(". ca.key", {}, ALL, {}, id="a directory with all below it, each once"),
+    pytest.param("*.key", {}, "ca.key", {}, id="a pattern"),
+    pytest.param("**/*.key", {}, "ca.key etcd/ca.key", {}, id="a pattern across directories"),
+    pytest.param("gone *.no ca.crt", {}, "ca.crt", {"gone": GONE, "*.no": "no files match"}, id="what is not there"),
+    pytest.param("../link ../dead", {}, "link", {"dead": GONE}, id="kubelet's certificates are links"),
+    pytest.param("../pipe", {}, "", {"pipe": "not a regular file"}, id="a pipe does not hold us up"),
+    pytest.param(
+        "../large ca.crt", {"total_bytes": 50}, "ca.crt", {"large": "50 bytes"}, id="a wrong path takes no disk along"
     ),
-}
+    pytest.param(
+        ".", {"files": 2}, "ca.crt ca.key", {"etcd/ca.key": "too many companion files (limit: 2)"}, id="too many files"
+    ),
+]
 
 
-@rows("paths, limits, taken, missing", LOCAL)
+@pytest.mark.parametrize(("paths", "limits", "taken", "missing"), LOCAL)
 def test_local_files(pki: Path, paths: str, limits: dict[str, int], taken: str, missing: dict[str, str]) -> None:
     (pki.parent / "link").symlink_to(pki / "ca.key")
     (pki.parent / "dead").symlink_to(pki / "gone")

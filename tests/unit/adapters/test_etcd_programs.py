@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import zstandard
 
+from builders.command_line import CommandLine
 from etcd_dr import __version__
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.release_archive import ExtractedRelease, ReleaseArchiveFile, extract_and_start, local_architecture
@@ -19,7 +20,6 @@ from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, without_etc
 from etcd_dr.errors import FileUnreadable, ToolFailed, UsageError
 from etcd_dr.ports.programs import find_restore_tools
 from fakes.etcd_programs import FakePrograms
-from scenarios.command_line import CommandLine
 
 
 def program(directory: Path, version: str = "3.5.30", *, name: str = "etcdutl", mode: int = 0o755) -> Path:

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.errors import FileUnreadable, UsageError
-from scenarios.command_line import CommandLine
 from tools.alerts_page import RULES
 from tools.check_links import ROOT
 

@@ -19,7 +19,6 @@ from etcd_dr.domain.members.observation import CertificateRole, HttpHealth, Http
 from fakes.etcd_section import etcd_section
 from fakes.loopback import listening, server_tls
 from real.peers.page_server import Answer, PageServer, response
-from rows import rows
 
 METRICS = "etcd_server_has_leader 1\n"
 GOOD = {
@@ -89,20 +88,26 @@ def test_one_connection_serves_all_pages_in_the_order_in_which_they_need_more_of
 
 LONG = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n"
 
-BENT_PAGES = {
-    "wrong pages fail alone": (
-        serving(metrics=response("<html>"), health=response("no")),
-        "ok http.malformed http.malformed ok",
-    ),
-    "not allowed": (serving(metrics=response("no", status=401)), "ok http.401 ok ok"),
-    "not there": (serving(metrics=response("no", status=404)), "ok http.404 ok ok"),
-    "broken": (serving(metrics=response("no", status=500)), "ok http.500 ok ok"),
-    "an endless page does not fill our memory": (serving(metrics=LONG + bytes(9 << 20)), "ok etcd etcd etcd"),
-    "some other service listens there": (lambda _: b"220 mail.example ESMTP\r\n", "etcd etcd etcd etcd"),
-}
 
-
-@rows("answer, codes", BENT_PAGES)
+@pytest.mark.parametrize(
+    ("answer", "codes"),
+    [
+        pytest.param(
+            serving(metrics=response("<html>"), health=response("no")),
+            "ok http.malformed http.malformed ok",
+            id="wrong pages fail alone",
+        ),
+        pytest.param(serving(metrics=response("no", status=401)), "ok http.401 ok ok", id="not allowed"),
+        pytest.param(serving(metrics=response("no", status=404)), "ok http.404 ok ok", id="not there"),
+        pytest.param(serving(metrics=response("no", status=500)), "ok http.500 ok ok", id="broken"),
+        pytest.param(
+            serving(metrics=LONG + bytes(9 << 20)), "ok etcd etcd etcd", id="an endless page does not fill our memory"
+        ),
+        pytest.param(
+            lambda _: b"220 mail.example ESMTP\r\n", "etcd etcd etcd etcd", id="some other service listens there"
+        ),
+    ],
+)
 def test_each_page_fails_with_its_own_code(answer: Answer, codes: str) -> None:
     seen = visit(answer)
 
@@ -117,13 +122,17 @@ def test_connection_that_is_closed_after_a_page_is_not_made_again_behind_the_bud
     assert (server.requests, seen.live.is_known, seen.metrics.failure is not None) == (["/livez"], True, True)
 
 
-HANGING = {
-    "a page that never comes": (serving(health=None), "ok ok etcd.timeout etcd.timeout"),
-    "a body that stops": (serving(metrics=LONG.replace(b"9" * 8, b"") + b"only this"), "ok" + " etcd.timeout" * 3),
-}
-
-
-@rows("answer, codes", HANGING)
+@pytest.mark.parametrize(
+    ("answer", "codes"),
+    [
+        pytest.param(serving(health=None), "ok ok etcd.timeout etcd.timeout", id="a page that never comes"),
+        pytest.param(
+            serving(metrics=LONG.replace(b"9" * 8, b"") + b"only this"),
+            "ok" + " etcd.timeout" * 3,
+            id="a body that stops",
+        ),
+    ],
+)
 def test_deadline_ends_a_visit_and_what_came_before_is_kept(answer: Answer, codes: str) -> None:
     """On a busy machine the deadline has to come later."""
     assert any(failures(visit(answer, deadline=deadline)) == codes for deadline in (0.5, 5.0, 50.0))

@@ -5,17 +5,23 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.adapters.proxies import matches_no_proxy, proxy_for
-from rows import rows
-
-HOSTS = {
-    "address": ("10.1.2.3", 9000, "10.0.0.0/8 10.1.2.3/8 10.1.2.3 10.1.2.3:9000 10.1.*", "11.0.0.0/8 10.1.2.3:443"),
-    "IPv6": ("fd00::5", 9000, "fd00::/8 [fd00::5]:9000", "10.0.0.0/8"),
-    "name": ("backups.s3.example", None, "*.example *.S3.Example *", "*.backups.s3.example"),
-    "name and port": ("s3.example", 9000, "*.example:9000", "*.example:443 10.0.0.0/8"),
-}
 
 
-@rows("host, port, its, others", HOSTS)
+@pytest.mark.parametrize(
+    ("host", "port", "its", "others"),
+    [
+        pytest.param(
+            "10.1.2.3",
+            9000,
+            "10.0.0.0/8 10.1.2.3/8 10.1.2.3 10.1.2.3:9000 10.1.*",
+            "11.0.0.0/8 10.1.2.3:443",
+            id="address",
+        ),
+        pytest.param("fd00::5", 9000, "fd00::/8 [fd00::5]:9000", "10.0.0.0/8", id="IPv6"),
+        pytest.param("backups.s3.example", None, "*.example *.S3.Example *", "*.backups.s3.example", id="name"),
+        pytest.param("s3.example", 9000, "*.example:9000", "*.example:443 10.0.0.0/8", id="name and port"),
+    ],
+)
 def test_entries_are_read_as_curl_and_go_read_them(host: str, port: int | None, its: str, others: str) -> None:
     assert [entry for entry in f"{its} {others}".split() if matches_no_proxy(host, port, entry=entry)] == its.split()
 

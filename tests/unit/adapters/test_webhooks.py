@@ -23,7 +23,6 @@ from fakes.etcd_section import authority_in
 from fakes.loopback import server_tls
 from real.peers import webhook_receiver
 from real.peers.webhook_receiver import Answering, WebhookReceiver
-from rows import rows
 
 KEY = "0123456789abcdef0123456789ABCDEF"
 LOST = condition("quorum.lost", Severity.CRITICAL, member=None, summary="quorum is lost")
@@ -126,15 +125,19 @@ def test_address_and_headers_are_read_again_for_each_message(receiver: WebhookRe
     assert [(p.path[-1], p.headers["Authorization"]) for p in receiver.posted] == [("1", "Bearer 1"), ("2", "Bearer 2")]
 
 
-WRONG_FILES = {
-    "address": ("url_file", ["", "s3cr3t-token", "ftp://s3cr3t", "http://a s3cr3t"]),
-    "headers": ("headers_file", ["s3cr3t", "X-Key: a\x07s3cr3t", "X-Key: \u201cs3cr3t\u201d", "-H X-Key: s3cr3t"]),
-    "routing key": ("routing_key_file", ["key: s3cr3t"]),
-    "authority": ("ca_file", []),
-}
-
-
-@rows("field, contents", WRONG_FILES)
+@pytest.mark.parametrize(
+    ("field", "contents"),
+    [
+        pytest.param("url_file", ["", "s3cr3t-token", "ftp://s3cr3t", "http://a s3cr3t"], id="address"),
+        pytest.param(
+            "headers_file",
+            ["s3cr3t", "X-Key: a\x07s3cr3t", "X-Key: \u201cs3cr3t\u201d", "-H X-Key: s3cr3t"],
+            id="headers",
+        ),
+        pytest.param("routing_key_file", ["key: s3cr3t"], id="routing key"),
+        pytest.param("ca_file", [], id="authority"),
+    ],
+)
 def test_missing_file_is_named_and_a_wrong_one_told_without_its_content(
     receiver: WebhookReceiver, tmp_path: Path, field: str, contents: list[str]
 ) -> None:

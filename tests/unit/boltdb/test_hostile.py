@@ -14,7 +14,6 @@ from etcd_dr.domain.database import Examination
 from etcd_dr.errors import SnapshotDamaged
 from fakes.bolt_file import BRANCH, LEAF, BoltFile, Shape
 from fakes.etcd_history import EtcdHistory, revision_key
-from rows import rows
 
 PAGE = 4096
 MEBIBYTE = 1 << 20
@@ -58,14 +57,18 @@ def branch(page: int, children: list[int], key: bytes = b"k") -> bytes:
     return (struct.pack("<QHHI", page, BRANCH, len(children), 0) + table + data).ljust(PAGE, b"\0")
 
 
-TREES = {
-    "a chain of branches is given up after 64 levels": ([[page] for page in range(5, 305)], "tree.depth"),
-    "pages that refer to each other are entered once": ([[5], [4]], "page.shared"),
-    "two hundred references to one page read it once": ([[5] * 200, [6] * 200, [5] * 200], "page.shared"),
-}
-
-
-@rows("children, code", TREES)
+@pytest.mark.parametrize(
+    ("children", "code"),
+    [
+        pytest.param(
+            [[page] for page in range(5, 305)], "tree.depth", id="a chain of branches is given up after 64 levels"
+        ),
+        pytest.param([[5], [4]], "page.shared", id="pages that refer to each other are entered once"),
+        pytest.param(
+            [[5] * 200, [6] * 200, [5] * 200], "page.shared", id="two hundred references to one page read it once"
+        ),
+    ],
+)
 def test_walk_through_any_tree_ends(children: list[list[int]], code: str) -> None:
     examination = examine(with_key_root([branch(page, each) for page, each in enumerate(children, start=4)]))
 

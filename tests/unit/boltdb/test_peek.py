@@ -78,23 +78,26 @@ def misnumbered() -> bytes:
     return file.sealed()
 
 
-REFUSED = {
-    "a page that is another one": (misnumbered(), PeekFailed, r"wrong page ID \(1\)"),
-    "what a full disk leaves": (database(400, DEEP).sealed()[: 3 * 4096], PeekFailed, None),
-    **{f"{size} zeros": (bytes(size), PeekFailed, None) for size in (0, 100, 200_000)},
-    "text": (b"not a database" * 10_000, PeekFailed, None),
-    "of another program": (BoltFile({b"widgets": {b"a": b"1"}}).sealed(), PeekFailed, "not an etcd database"),
-    "one that holds anything is not unused": (
-        BoltFile({b"meta": {}, b"members": MEMBERS}).sealed(),
-        PeekFailed,
-        "not an etcd database",
-    ),
-    "a first start of 3.4 that found nobody to join": (BoltFile({}).sealed(), EmptyDatabase, None),
-    "the same of 3.5": (BoltFile({b"meta": {}}).sealed(), EmptyDatabase, None),
-}
-
-
-@rows("raw, kind, words", REFUSED)
+@pytest.mark.parametrize(
+    ("raw", "kind", "words"),
+    [
+        pytest.param(misnumbered(), PeekFailed, r"wrong page ID \(1\)", id="a page that is another one"),
+        pytest.param(database(400, DEEP).sealed()[: 3 * 4096], PeekFailed, None, id="what a full disk leaves"),
+        *[pytest.param(bytes(size), PeekFailed, None, id=f"{size} zeros") for size in (0, 100, 200_000)],
+        pytest.param(b"not a database" * 10_000, PeekFailed, None, id="text"),
+        pytest.param(
+            BoltFile({b"widgets": {b"a": b"1"}}).sealed(), PeekFailed, "not an etcd database", id="of another program"
+        ),
+        pytest.param(
+            BoltFile({b"meta": {}, b"members": MEMBERS}).sealed(),
+            PeekFailed,
+            "not an etcd database",
+            id="one that holds anything is not unused",
+        ),
+        pytest.param(BoltFile({}).sealed(), EmptyDatabase, None, id="a first start of 3.4 that found nobody to join"),
+        pytest.param(BoltFile({b"meta": {}}).sealed(), EmptyDatabase, None, id="the same of 3.5"),
+    ],
+)
 def test_other_files_are_refused_with_words(raw: bytes, kind: type[Exception], words: str | None) -> None:
     with pytest.raises(kind, match=words) as raised:
         peek_at(raw)

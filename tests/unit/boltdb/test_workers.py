@@ -32,7 +32,6 @@ from etcd_dr.domain.database import DatabaseStatus, Examination
 from etcd_dr.errors import FileUnreadable
 from fakes.bolt_file import BoltFile, Shape
 from fakes.written_databases import long_history
-from rows import rows
 
 SHAPE = Shape(page_size=1024, leaf_records=1, branch_children=20)
 
@@ -239,20 +238,27 @@ def answers(path: Path) -> list[object]:
 POOL = sys.modules[WorkerPool.__module__]  # a function hides its name in the package
 COPIED = [(window, "MAX_REGIONS", 0), (tree, "_BRANCH_BATCH_SIZE", 7), (keyspace, "_BYTES_PER_BATCH", 300_000)]
 COPIED += [(tree, "_MAX_CACHED_LEAVES", 0), (window, "_MAX_COPIED_FRACTION", float("inf"))]
-LIMITS = {
-    "pages are copied, a few at a time": ("sound", COPIED),
-    "a scattered file is mapped completely": ("sound", [(window, "MAX_REGIONS", 0)]),
-    "damage is the same in copies": ("damaged", COPIED),
-    "a tree of uneven depth, too": ("uneven", COPIED),
-    "without room it is redone": (
-        "sound",
-        [(POOL, "MAX_MEMORY_SPILL_BYTES", 30_000), (hashes, "_MIN_PARALLEL_RECORDS", 0)],
-    ),
-    "it waits on a disk": ("sound", [(POOL, "DISK_SPILL_THRESHOLD_BYTES", 0), (window, "REGION_BYTES", 1 << 17)]),
-}
 
 
-@rows("bend, limits", LIMITS)
+@pytest.mark.parametrize(
+    ("bend", "limits"),
+    [
+        pytest.param("sound", COPIED, id="pages are copied, a few at a time"),
+        pytest.param("sound", [(window, "MAX_REGIONS", 0)], id="a scattered file is mapped completely"),
+        pytest.param("damaged", COPIED, id="damage is the same in copies"),
+        pytest.param("uneven", COPIED, id="a tree of uneven depth, too"),
+        pytest.param(
+            "sound",
+            [(POOL, "MAX_MEMORY_SPILL_BYTES", 30_000), (hashes, "_MIN_PARALLEL_RECORDS", 0)],
+            id="without room it is redone",
+        ),
+        pytest.param(
+            "sound",
+            [(POOL, "DISK_SPILL_THRESHOLD_BYTES", 0), (window, "REGION_BYTES", 1 << 17)],
+            id="it waits on a disk",
+        ),
+    ],
+)
 def test_small_limits_change_no_answer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bend: str, limits: list[tuple[object, str, int]]
 ) -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pexpect
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.cli.completion import complete
-from scenarios.command_line import CommandLine
 
 Captured = pytest.CaptureFixture[str]
 

@@ -10,10 +10,9 @@ from pathlib import Path
 import pyrage
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
 from real.peers.age_plugin import bech32
-from rows import rows
-from scenarios.command_line import CommandLine
 
 RECIPIENT = "age1ju2fq5vxxw8rhterht2pnwmrcmp09xmcusxrfndxl5396uxc4yksgwnhxv"
 FILE = f"""
@@ -56,21 +55,35 @@ def bend_file(cli: CommandLine, right: str, wrong: str) -> None:
 
 
 TALOS, CHANGES = "talos: {nodes: [10.0.0.9]}", "\n    changes: {enabled: true}"
-MISTAKES = {
-    "a typo": ("keep_last", "keep_lats", "prod-1.retention.keep_lats: is not a known key (did you mean keep_last?)"),
-    "letters swapped": ("cron:", "corn:", "clusters.prod-1.schedule.corn: is not a known key (did you mean cron?)"),
-    "an unknown key": ("talos:", "kubeadm:", "clusters.lab.kubeadm: is not a known key"),
-    "no recipient": (RECIPIENT, "", "no recipient is configured"),
-    "a wrong recipient": (RECIPIENT, "age1nobody", "recipient"),
-    "a key twice": ("stores:", "stores: [{}]\nstores:", "duplicate key"),
-    "changes from Talos": (TALOS, TALOS + CHANGES, "cannot be recorded through the Talos machine API"),
-    "changes from another tool": (TALOS, "watch: {store: main}" + CHANGES, "external backups"),
-    "an empty file": (FILE, "", "is empty"),
-    "comments alone": (FILE, "# clusters:\n", "is empty"),
-}
 
 
-@rows("right, wrong, told", MISTAKES)
+@pytest.mark.parametrize(
+    ("right", "wrong", "told"),
+    [
+        pytest.param(
+            "keep_last",
+            "keep_lats",
+            "prod-1.retention.keep_lats: is not a known key (did you mean keep_last?)",
+            id="a typo",
+        ),
+        pytest.param(
+            "cron:",
+            "corn:",
+            "clusters.prod-1.schedule.corn: is not a known key (did you mean cron?)",
+            id="letters swapped",
+        ),
+        pytest.param("talos:", "kubeadm:", "clusters.lab.kubeadm: is not a known key", id="an unknown key"),
+        pytest.param(RECIPIENT, "", "no recipient is configured", id="no recipient"),
+        pytest.param(RECIPIENT, "age1nobody", "recipient", id="a wrong recipient"),
+        pytest.param("stores:", "stores: [{}]\nstores:", "duplicate key", id="a key twice"),
+        pytest.param(
+            TALOS, TALOS + CHANGES, "cannot be recorded through the Talos machine API", id="changes from Talos"
+        ),
+        pytest.param(TALOS, "watch: {store: main}" + CHANGES, "external backups", id="changes from another tool"),
+        pytest.param(FILE, "", "is empty", id="an empty file"),
+        pytest.param(FILE, "# clusters:\n", "is empty", id="comments alone"),
+    ],
+)
 def test_mistake_is_named_with_what_was_meant(cli: CommandLine, right: str, wrong: str, told: str) -> None:
     bend_file(cli, right, wrong)
 
@@ -152,15 +165,15 @@ def test_check_asks_the_store_that_is_named_and_no_other(cli: CommandLine) -> No
     assert cli(*check, "--store", cli.directory / "nowhere").status == StoreMisconfigured.exit_status
 
 
-OBJECTIVES = {
-    "shorter than the schedule": ("{rpo: 30s}", "set changes: {enabled: true}"),
-    "longer than the schedule": ("{rpo: 7h}", ""),
-    "with changes": ("{rpo: 30s}" + CHANGES, ""),
-    "shorter than their interval": ("{rpo: 5s}" + CHANGES, "Reduce changes.interval"),
-}
-
-
-@rows("said, told", OBJECTIVES)
+@pytest.mark.parametrize(
+    ("said", "told"),
+    [
+        pytest.param("{rpo: 30s}", "set changes: {enabled: true}", id="shorter than the schedule"),
+        pytest.param("{rpo: 7h}", "", id="longer than the schedule"),
+        pytest.param("{rpo: 30s}" + CHANGES, "", id="with changes"),
+        pytest.param("{rpo: 5s}" + CHANGES, "Reduce changes.interval", id="shorter than their interval"),
+    ],
+)
 def test_rpo_that_no_run_can_keep_is_told_with_what_keeps_it(cli: CommandLine, said: str, told: str) -> None:
     bend_file(cli, "    schedule:", f"    objectives: {said}\n    schedule:")
 

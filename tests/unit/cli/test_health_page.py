@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine, Stream
 from etcd_dr.cli.health import clip_to_screen, finding_block, format_status_line, report_page
 from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.domain.findings import Finding, Severity
@@ -15,7 +16,6 @@ from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole,
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.hints import ShellCommand, hint
 from fakes.health_round import judged
-from scenarios.command_line import CommandLine, Stream
 
 ESCAPES = "m2\x1b[2J"
 EVIDENCE = {"endpoint": "https://10.0.0.2:2379", "unknown": None, "silent_voters": ""}

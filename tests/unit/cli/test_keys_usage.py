@@ -6,12 +6,12 @@ import shlex
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.cli.keys.options import parse_key_range
 from etcd_dr.command_parser import ParseState
 from etcd_dr.commands import KEYS, ROOT
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.hint_completion import HintCompleter
-from scenarios.command_line import CommandLine
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import Stream
+from builders.object_restore import CONFIGS, SECRET
 from etcd_dr.cli.objects.restore import format_object_name, next_step_hints
 from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.domain.objects.plan import (
@@ -19,9 +21,6 @@ from etcd_dr.domain.objects.plan import (
 from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.hints import ShellCommand, hint
 from fakes.objects import found
-from rows import rows
-from scenarios.command_line import Stream
-from scenarios.objects_world import CONFIGS, SECRET
 
 CREATE = PlannedObject(SECRET, ObjectAction.CREATE)
 SETTLED = tuple(map(PlannedObject, CONFIGS, (ObjectAction.EQUAL, ObjectAction.CHANGED, ObjectAction.SKIP)))
@@ -45,28 +44,42 @@ def tried(message: str, *, is_rejected: bool = False) -> dict[str, Any]:
 
 
 # What differs from an account in which all is settled, the exit status, and whether the Secret is told as left out.
-ENDS = {
-    "what is there, equal or not, or is made again": ({}, 0, False),
-    "a word is needed": (planned(ObjectAction.ASK, required_approval=RestoreApproval.EMPTY_VOLUMES), 1, True),
-    "it is refused, and all else created": (planned(ObjectAction.REFUSED) | ended(ObjectOutcome.CREATED), 1, True),
-    "an old state cannot be given": (planned(ObjectAction.CHANGED, is_overwrite_requested=True), 1, True),
-    "a definition came back empty": ({"missing_contents": {"crd/widgets.example.com": (SECRET,)}}, 1, False),
-    "a name was found nowhere": ({"not_found": {"namespace/cart": ""}}, 1, False),
-    **{each: (ended(ObjectOutcome(each)), 1, False) for each in ("failed", "gone-again", "changed-since")},
-    "it exists": (ended(ObjectOutcome.EXISTS), 0, False),
-    "it exists, and a person has to choose": (ended(ObjectOutcome.EXISTS, "kubectl scale"), 1, False),
-    "the same command helps later": (ended(ObjectOutcome.PENDING, "kubectl describe pvc data"), 75, False),
-    "a dry run passes": (tried("dry run succeeded"), 0, False),
-    "a dry run is refused": (tried("dry run failed: denied by policy", is_rejected=True), 1, True),
-    "another namespace has other rules": (
+ENDS = [
+    pytest.param({}, 0, False, id="what is there, equal or not, or is made again"),
+    pytest.param(
+        planned(ObjectAction.ASK, required_approval=RestoreApproval.EMPTY_VOLUMES), 1, True, id="a word is needed"
+    ),
+    pytest.param(
+        planned(ObjectAction.REFUSED) | ended(ObjectOutcome.CREATED), 1, True, id="it is refused, and all else created"
+    ),
+    pytest.param(
+        planned(ObjectAction.CHANGED, is_overwrite_requested=True), 1, True, id="an old state cannot be given"
+    ),
+    pytest.param(
+        {"missing_contents": {"crd/widgets.example.com": (SECRET,)}}, 1, False, id="a definition came back empty"
+    ),
+    pytest.param({"not_found": {"namespace/cart": ""}}, 1, False, id="a name was found nowhere"),
+    *[
+        pytest.param(ended(ObjectOutcome(each)), 1, False, id=each)
+        for each in ("failed", "gone-again", "changed-since")
+    ],
+    pytest.param(ended(ObjectOutcome.EXISTS), 0, False, id="it exists"),
+    pytest.param(ended(ObjectOutcome.EXISTS, "kubectl scale"), 1, False, id="it exists, and a person has to choose"),
+    pytest.param(
+        ended(ObjectOutcome.PENDING, "kubectl describe pvc data"), 75, False, id="the same command helps later"
+    ),
+    pytest.param(tried("dry run succeeded"), 0, False, id="a dry run passes"),
+    pytest.param(tried("dry run failed: denied by policy", is_rejected=True), 1, True, id="a dry run is refused"),
+    pytest.param(
         tried("dry run failed in namespace default (the target namespace does not exist yet): quota"),
         0,
         False,
+        id="another namespace has other rules",
     ),
-}
+]
 
 
-@rows("fields, status, is_left_out", ENDS)
+@pytest.mark.parametrize(("fields", "status", "is_left_out"), ENDS)
 def test_restore_ends_with_its_status(fields: dict[str, Any], status: int, is_left_out: bool) -> None:
     account = ObjectRestoreReport("here", **{"plan": (*SETTLED, CREATE), **fields})
 

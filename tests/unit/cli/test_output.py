@@ -13,6 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from builders.command_line import Stream
 from etcd_dr import errors
 from etcd_dr.cli.error_reporting import ErrorReporter, exit_status_for_code, wrap_unexpected_error
 from etcd_dr.cli.output import (
@@ -51,8 +52,6 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import FakeClock
-from rows import rows
-from scenarios.command_line import Stream
 
 LONG = "0123456789" * 12
 
@@ -166,33 +165,46 @@ ID, DETAIL = "20260820T030000Z-9f2c41d07b6a", "126081 bytes read back with the d
 FOLDED = f"{DETAIL.removesuffix(' digest')}\n        digest"
 COMMAND = "etcd-dr snapshot list --store s3://bucket/prefix"
 RECORDS = table(("ID", "AGE", ""), [(ID, "4h", ""), (ID, "3h", "pinned")])
-DRAWINGS = {
-    "records instead of columns": (RECORDS, f"ID   {ID}\nAGE  4h\n\nID   {ID}\nAGE  3h\n     pinned"),
-    "cells are folded": (table(("PROOF", "DETAIL"), [("stored", DETAIL)]), f"PROOF   DETAIL\nstored  {FOLDED}"),
-    "values are folded": (key_value_table([("detail", DETAIL), ("id", "x")]), f"detail  {FOLDED}\nid      x"),
-    "lines are folded": ([f"{DETAIL} again"], f"{DETAIL}\nagain"),
-    "commands are not, so that they can be pasted": (
-        hint_block(hint("Run:", ShellCommand(COMMAND))),
-        f"next: Run:\n        {COMMAND}",
-    ),
-    "wide letters take two columns": (table(("A", "B"), [("ö 日本", 1), ("b", 2)]), "A       B\nö 日本  1\nb       2"),
-}
 
 
-@rows("drawing, text", DRAWINGS)
+@pytest.mark.parametrize(
+    ("drawing", "text"),
+    [
+        pytest.param(
+            RECORDS, f"ID   {ID}\nAGE  4h\n\nID   {ID}\nAGE  3h\n     pinned", id="records instead of columns"
+        ),
+        pytest.param(
+            table(("PROOF", "DETAIL"), [("stored", DETAIL)]), f"PROOF   DETAIL\nstored  {FOLDED}", id="cells are folded"
+        ),
+        pytest.param(
+            key_value_table([("detail", DETAIL), ("id", "x")]), f"detail  {FOLDED}\nid      x", id="values are folded"
+        ),
+        pytest.param([f"{DETAIL} again"], f"{DETAIL}\nagain", id="lines are folded"),
+        pytest.param(
+            hint_block(hint("Run:", ShellCommand(COMMAND))),
+            f"next: Run:\n        {COMMAND}",
+            id="commands are not, so that they can be pasted",
+        ),
+        pytest.param(
+            table(("A", "B"), [("ö 日本", 1), ("b", 2)]),
+            "A       B\nö 日本  1\nb       2",
+            id="wide letters take two columns",
+        ),
+    ],
+)
 def test_narrow_terminal(drawing: PageElement, text: str) -> None:
     assert on_terminal(40, drawing) == text.split("\n")
 
 
-SCREENS = {
-    "a terminal": (True, {"TERM": "xterm"}, True, ProgressBar),
-    "no-color.org": (True, {"TERM": "vt100", "NO_COLOR": "1"}, False, ProgressBar),
-    "a rescue shell": (True, {"TERM": "dumb"}, False, ProgressLines),
-    "a pipe": (False, {"TERM": "xterm"}, False, ProgressLines),
-}
-
-
-@rows("is_terminal, variables, has_colour, progress", SCREENS)
+@pytest.mark.parametrize(
+    ("is_terminal", "variables", "has_colour", "progress"),
+    [
+        pytest.param(True, {"TERM": "xterm"}, True, ProgressBar, id="a terminal"),
+        pytest.param(True, {"TERM": "vt100", "NO_COLOR": "1"}, False, ProgressBar, id="no-color.org"),
+        pytest.param(True, {"TERM": "dumb"}, False, ProgressLines, id="a rescue shell"),
+        pytest.param(False, {"TERM": "xterm"}, False, ProgressLines, id="a pipe"),
+    ],
+)
 def test_colour_and_progress_fit_the_screen(
     monkeypatch: pytest.MonkeyPatch, is_terminal: bool, variables: dict[str, str], has_colour: bool, progress: type
 ) -> None:

@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from builders.planning import PlanningHarness
+from builders.recovery import RecoveryHarness
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
@@ -43,19 +45,17 @@ from etcd_dr.wiring.session import parse_plan_choice
 from etcd_dr.workflows.journal.status import read_recovery
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, read_recovery_outcome
 from rows import bend
-from scenarios.assessment_world import AssessmentWorld
 from scenarios.documented_json import examples
-from scenarios.recovery_world import RecoveryWorld
 
 
 @pytest.fixture(scope="module")
-def finished(tmp_path_factory: pytest.TempPathFactory) -> tuple[RecoveryWorld, RecoveryOutcome]:
-    world = RecoveryWorld(tmp_path_factory.mktemp("finished"))
+def finished(tmp_path_factory: pytest.TempPathFactory) -> tuple[RecoveryHarness, RecoveryOutcome]:
+    world = RecoveryHarness(tmp_path_factory.mktemp("finished"))
     return world, world.run()
 
 
 @pytest.fixture
-def world(finished: tuple[RecoveryWorld, RecoveryOutcome]) -> RecoveryWorld:
+def world(finished: tuple[RecoveryHarness, RecoveryOutcome]) -> RecoveryHarness:
     return finished[0]
 
 
@@ -64,7 +64,7 @@ def shown(page: Any) -> str:
     return out.getvalue()
 
 
-def test_step_that_is_carried_out_again_is_counted_once(world: RecoveryWorld) -> None:
+def test_step_that_is_carried_out_again_is_counted_once(world: RecoveryHarness) -> None:
     """On another machine what was fetched and built is made again; no step is the 13th of 11."""
     done, whole = [entry for entry in world.journal if entry.kind is EntryKind.DONE], len(world.plan.steps)
     page = RecoveryProgressPrinter(Screen(out := io.StringIO()), world.plan, done=[entry.step for entry in done[:4]])
@@ -77,7 +77,7 @@ def test_step_that_is_carried_out_again_is_counted_once(world: RecoveryWorld) ->
 
 
 def test_outcome_names_old_data_line_by_line_and_who_is_missing_first(
-    finished: tuple[RecoveryWorld, RecoveryOutcome],
+    finished: tuple[RecoveryHarness, RecoveryOutcome],
 ) -> None:
     def page(**facts: object) -> str:
         outcome = replace(finished[1], report=finished[1].report.model_copy(update=facts))
@@ -91,7 +91,7 @@ def test_outcome_names_old_data_line_by_line_and_who_is_missing_first(
     assert ("m2" in first, "is recovered" in first) == (True, False)
 
 
-def test_recovery_that_is_over_is_told_as_history_beside_what_is_there_now(world: RecoveryWorld) -> None:
+def test_recovery_that_is_over_is_told_as_history_beside_what_is_there_now(world: RecoveryHarness) -> None:
     """After a second disaster nobody may read that the cluster is recovered."""
     past = read_recovery_outcome(world.plan.recovery_id, world.recovery_ports().journal)
     assert past.report.ended_at is not None
@@ -106,7 +106,7 @@ def test_recovery_that_is_over_is_told_as_history_beside_what_is_there_now(world
     assert "recovered and verified" not in said
 
 
-def test_cluster_that_began_anew_without_its_data_is_not_well(world: RecoveryWorld) -> None:
+def test_cluster_that_began_anew_without_its_data_is_not_well(world: RecoveryHarness) -> None:
     held = replace(world.assessment(), quorum=QuorumStatus.HELD)
 
     assert CurrentClusterState.of(held).is_healthy
@@ -116,7 +116,7 @@ def test_cluster_that_began_anew_without_its_data_is_not_well(world: RecoveryWor
 
 
 def test_refused_plan_is_not_told_as_taken_back(tmp_path: Path) -> None:
-    world, out = RecoveryWorld(tmp_path), io.StringIO()
+    world, out = RecoveryHarness(tmp_path), io.StringIO()
     page = RecoveryProgressPrinter(Screen(out), world.plan)
     world.keep_data_of("cp1")
 
@@ -126,7 +126,7 @@ def test_refused_plan_is_not_told_as_taken_back(tmp_path: Path) -> None:
     assert out.getvalue() == ""
 
 
-def test_recovery_that_is_under_way_is_told_before_anybody_plans_another(world: RecoveryWorld) -> None:
+def test_recovery_that_is_under_way_is_told_before_anybody_plans_another(world: RecoveryHarness) -> None:
     stored = '{"version":1,"recovery_id":"r1","by":"me@there","place":"/x","since":"2026-01-01T00:00:00Z"}'
 
     said = " ".join(shown(assessment_page(world.assessment(), RecoveryLock.model_validate_json(stored))).split())
@@ -135,7 +135,7 @@ def test_recovery_that_is_under_way_is_told_before_anybody_plans_another(world: 
     assert "etcd-dr recover resume r1" in said
 
 
-def test_talos_derived_identity_is_not_called_etcds_own(world: RecoveryWorld) -> None:
+def test_talos_derived_identity_is_not_called_etcds_own(world: RecoveryHarness) -> None:
     assessment = replace(world.assessment(), platform="talos", cluster_id=0xABC)
 
     said = shown(assessment_page(assessment, None, verbose=True))
@@ -144,7 +144,7 @@ def test_talos_derived_identity_is_not_called_etcds_own(world: RecoveryWorld) ->
     assert replace(assessment, platform="systemd").cluster_id_label not in said
 
 
-def test_node_that_the_member_list_does_not_know_is_not_called_a_learner(world: RecoveryWorld) -> None:
+def test_node_that_the_member_list_does_not_know_is_not_called_a_learner(world: RecoveryHarness) -> None:
     first, *others = world.assessment().members
     stranger = replace(first, name="cp9", node="cp9", id=None, is_voter=False)
 
@@ -154,7 +154,7 @@ def test_node_that_the_member_list_does_not_know_is_not_called_a_learner(world: 
     assert (", not a member" in row, "learner" in row) == (True, False)
 
 
-def test_documents_have_the_documented_keys(world: RecoveryWorld) -> None:
+def test_documents_have_the_documented_keys(world: RecoveryHarness) -> None:
     found = RecoveryStatusDocument.of(
         read_recovery(world.plan.recovery_id, world.recovery_ports().journal, archive=world.archive)
     ).to_dict()
@@ -181,7 +181,7 @@ def test_ways_that_can_be_taken_come_first_with_their_commands() -> None:
     assert said[-2:] == ["Methods that cannot be used:", "- restore a snapshot: there is no snapshot"]
 
 
-def test_json_keeps_the_values_that_programs_match(world: RecoveryWorld) -> None:
+def test_json_keeps_the_values_that_programs_match(world: RecoveryHarness) -> None:
     needs = ("--method replace --member cp2", "--lost cp3")
     candidate = Candidate(way=RecoveryMethod.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
 
@@ -253,20 +253,20 @@ def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
     ],
 )
 def test_assessment_starts_with_the_most_important_fact(setup: str, headline: str) -> None:
-    assessment = bend(AssessmentWorld(), setup).assess().assessment
+    assessment = bend(PlanningHarness(), setup).assess().assessment
 
     assert shown(assessment_page(assessment)).splitlines()[0] == f"prod: {headline}"
 
 
 @pytest.mark.parametrize("setup", ["save revision=5000", "stop cp2; data cp2 revision=5000"])
 def test_current_status_starts_with_missing_data(setup: str) -> None:
-    present = CurrentClusterState.of(bend(AssessmentWorld(), setup).assess().assessment)
+    present = CurrentClusterState.of(bend(PlanningHarness(), setup).assess().assessment)
 
     assert "DATA LOSS" in shown(current_status_lines("prod", present)).splitlines()[0]
 
 
 def test_commands_in_the_assessment_get_the_options_of_the_run() -> None:
-    assessment = bend(AssessmentWorld(), "lose_node cp1 cp2").assess().assessment
+    assessment = bend(PlanningHarness(), "lose_node cp1 cp2").assess().assessment
 
     page = shown(complete_hints(assessment_page(assessment), HintCompleter({"config": "dr.yaml"}).complete))
 
@@ -279,7 +279,7 @@ def test_texts_without_a_name_are_not_merged() -> None:
     assert [*merge_similar(steps)] == steps
 
 
-def test_manual_step_of_an_earlier_release_keeps_its_command_on_one_line(world: RecoveryWorld) -> None:
+def test_manual_step_of_an_earlier_release_keeps_its_command_on_one_line(world: RecoveryHarness) -> None:
     instruction = "start etcd: systemctl start --no-block etcd || systemctl restart --no-block kubelet"
     step = ManualStep(
         id="01-by-hand-cp1", phase=0, node="cp1", title="by hand on cp1: start etcd", instruction=instruction

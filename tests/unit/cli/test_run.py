@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+from builders.command_line import CommandLine, Stream
+from builders.environment import FakeEnvironment
 from etcd_dr.cli import program
 from etcd_dr.cli.health import SnapshotFactsReader
 from etcd_dr.cli.invocation import Invocation, confirm
@@ -21,8 +23,6 @@ from etcd_dr.cli.program import ProgramCall, execute
 from etcd_dr.cli.recovery.session_setup import default_state_dir
 from etcd_dr.commands import GlobalOptions
 from etcd_dr.errors import Busy, Cancelled, ConfigError, StoreUnreachable, UsageError
-from scenarios.command_line import CommandLine, Stream
-from scenarios.world import World
 
 CLUSTER = """
 clusters: [{{name: {name}, store: here, etcd: {{endpoints: ["http://127.0.0.1:1"]}}}}]
@@ -101,7 +101,7 @@ def test_command_that_prints_its_own_report_logs_events_only_on_request(options,
 
 def test_store_that_failed_just_now_is_not_asked_again_for_the_same_round() -> None:
     """Its timeouts are what a person waits for before the members are judged; the next round asks afresh."""
-    world = World()
+    world = FakeEnvironment()
     stored = SnapshotFactsReader(run(endpoints="http://127.0.0.1:1", store="/backups").target(), world.archive)
     stored.pending_error = StoreUnreachable("no answer")
 

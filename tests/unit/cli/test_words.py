@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr import __version__
 from etcd_dr.cli.output import OutputFormat
 from etcd_dr.cli.usage import OPTION_HINTS
@@ -15,7 +16,6 @@ from etcd_dr.command_parser import ParseState
 from etcd_dr.commands import ROOT, GlobalOptions
 from etcd_dr.errors import UsageError
 from fakes.loopback import closed_port
-from scenarios.command_line import CommandLine
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.config.stores import parse_store_url
-from scenarios.command_line import CommandLine
 
 
 def check_config(directory, store):

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.config.layers import resolve_all, resolve_target
 from etcd_dr.config.load import parse_config
 from etcd_dr.errors import ConfigError
-from scenarios.command_line import CommandLine
 
 VALUES = """\
 config:

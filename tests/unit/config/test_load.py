@@ -338,31 +338,33 @@ def test_one_of_a_list_and_a_mapping_of_names_are_read_as_meant(name: str) -> No
     assert found.schedule is not None
 
 
-SAVED = {
-    "by PowerShell": WHOLE.encode("utf-16"),
-    "by Notepad": b"\xef\xbb\xbf" + put("\n", "\r\n").encode(),
-    "with no-break spaces": put("  ", "\u00a0 ").encode(),
-    "with tabs": put("\n", "\t\n").replace("store: ", "store:\t\t").encode(),
-    "with spaces of no width": put("here", "here\u200b").encode(),
-    "between empty documents": f"---\n{WHOLE}---\n\x1a".encode(),
-    "with the fence of a page": f"```yaml\n{WHOLE.strip()}\n```\n".encode(),
-}
-UNREADABLE: dict[str, Callable[[Path], object]] = {
-    "missing": lambda path: None,
-    "directory": Path.mkdir,
-    "no text": lambda path: path.write_bytes(b"\xff\xfe\x00"),
-    "too large": lambda path: path.write_bytes(b"#" * (5 << 20)),
-}
-
-
-@rows("saved", SAVED)
+@pytest.mark.parametrize(
+    "saved",
+    [
+        pytest.param(WHOLE.encode("utf-16"), id="by PowerShell"),
+        pytest.param(b"\xef\xbb\xbf" + put("\n", "\r\n").encode(), id="by Notepad"),
+        pytest.param(put("  ", "\u00a0 ").encode(), id="with no-break spaces"),
+        pytest.param(put("\n", "\t\n").replace("store: ", "store:\t\t").encode(), id="with tabs"),
+        pytest.param(put("here", "here\u200b").encode(), id="with spaces of no width"),
+        pytest.param(f"---\n{WHOLE}---\n\x1a".encode(), id="between empty documents"),
+        pytest.param(f"```yaml\n{WHOLE.strip()}\n```\n".encode(), id="with the fence of a page"),
+    ],
+)
 def test_file_is_read_however_it_was_saved(tmp_path: Path, saved: bytes) -> None:
     (tmp_path / "etcd-dr.yaml").write_bytes(saved)
 
     assert load_config(tmp_path / "etcd-dr.yaml", {}) == parse(WHOLE)
 
 
-@rows("make", UNREADABLE)
+@pytest.mark.parametrize(
+    "make",
+    [
+        pytest.param(lambda path: None, id="missing"),
+        pytest.param(Path.mkdir, id="directory"),
+        pytest.param(lambda path: path.write_bytes(b"\xff\xfe\x00"), id="no text"),
+        pytest.param(lambda path: path.write_bytes(b"#" * (5 << 20)), id="too large"),
+    ],
+)
 def test_file_that_cannot_be_read_is_named(tmp_path: Path, make: Callable[[Path], object]) -> None:
     make(tmp_path / "etcd-dr.yaml")
 

@@ -10,37 +10,44 @@ from pydantic import ValidationError
 from etcd_dr.config.cluster import TripwireSection
 from etcd_dr.config.model import KubernetesSection, LeaseSection, NotificationSection, PageSection
 from etcd_dr.domain.operator.leadership import LeaseTimings, lease_name
-from rows import rows
 
 PROXY = {"trusted_addresses": ["10.0.0.7"]}
 PAGER = {"name": "oncall", "format": "pagerduty", "routing_key_file": "/k"}
-REFUSED = {
-    "a leader goes on for as long as the others wait": (LeaseSection, {"duration": "20s"}),
-    "a call on its way could arrive too late": (LeaseSection, {"request_timeout": "5s"}),
-    "one failed renewal costs the lease": (LeaseSection, {"retry_period": "11s"}),
-    "no name for an object": (LeaseSection, {"name": "Etcd_DR"}),
-    "one count has nothing to be compared with": (TripwireSection, {"within": "1m", "interval": "1m"}),
-    "every key is ignored": (TripwireSection, {"ignore_prefixes": [""]}),
-    "more than all keys": (TripwireSection, {"fall_percent": 101}),
-    "no key is gone": (TripwireSection, {"min_keys": 0}),
-    "nobody is the proxy": (PageSection, {"proxy": {"trusted_addresses": []}}),
-    "everybody is the proxy": (PageSection, {"proxy": {"trusted_addresses": ["0.0.0.0/0"]}}),
-    "everybody with IPv6 is": (PageSection, {"proxy": {"trusted_addresses": ["::/0"]}}),
-    "an address is given as a network": (PageSection, {"proxy": {"trusted_addresses": ["10.0.0.7/8"]}}),
-    "no name for a header": (PageSection, {"proxy": {**PROXY, "user_header": "X User"}}),
-    "a relative path": (PageSection, {"base_path": "etcd-dr"}),
-    "a path that goes up": (PageSection, {"base_path": "/a/../b"}),
-    "markup in a path": (PageSection, {"base_path": '/"><script>'}),
-    "a port alone": (PageSection, {"listen": "9380"}),
-    "a misspelt setting": (PageSection, {"tokenfile": "/run/token"}),
-    "PagerDuty without a key": (NotificationSection, {"name": "oncall", "format": "pagerduty"}),
-    "PagerDuty with two addresses": (NotificationSection, PAGER | {"url": "https://a", "url_file": "/u"}),
-    "Slack with a key": (NotificationSection, PAGER | {"format": "slack", "url": "https://a"}),
-    "Teams without an address": (NotificationSection, {"name": "oncall", "format": "teams"}),
-}
 
 
-@rows("section, said", REFUSED)
+@pytest.mark.parametrize(
+    ("section", "said"),
+    [
+        pytest.param(LeaseSection, {"duration": "20s"}, id="a leader goes on for as long as the others wait"),
+        pytest.param(LeaseSection, {"request_timeout": "5s"}, id="a call on its way could arrive too late"),
+        pytest.param(LeaseSection, {"retry_period": "11s"}, id="one failed renewal costs the lease"),
+        pytest.param(LeaseSection, {"name": "Etcd_DR"}, id="no name for an object"),
+        pytest.param(
+            TripwireSection, {"within": "1m", "interval": "1m"}, id="one count has nothing to be compared with"
+        ),
+        pytest.param(TripwireSection, {"ignore_prefixes": [""]}, id="every key is ignored"),
+        pytest.param(TripwireSection, {"fall_percent": 101}, id="more than all keys"),
+        pytest.param(TripwireSection, {"min_keys": 0}, id="no key is gone"),
+        pytest.param(PageSection, {"proxy": {"trusted_addresses": []}}, id="nobody is the proxy"),
+        pytest.param(PageSection, {"proxy": {"trusted_addresses": ["0.0.0.0/0"]}}, id="everybody is the proxy"),
+        pytest.param(PageSection, {"proxy": {"trusted_addresses": ["::/0"]}}, id="everybody with IPv6 is"),
+        pytest.param(
+            PageSection, {"proxy": {"trusted_addresses": ["10.0.0.7/8"]}}, id="an address is given as a network"
+        ),
+        pytest.param(PageSection, {"proxy": {**PROXY, "user_header": "X User"}}, id="no name for a header"),
+        pytest.param(PageSection, {"base_path": "etcd-dr"}, id="a relative path"),
+        pytest.param(PageSection, {"base_path": "/a/../b"}, id="a path that goes up"),
+        pytest.param(PageSection, {"base_path": '/"><script>'}, id="markup in a path"),
+        pytest.param(PageSection, {"listen": "9380"}, id="a port alone"),
+        pytest.param(PageSection, {"tokenfile": "/run/token"}, id="a misspelt setting"),
+        pytest.param(NotificationSection, {"name": "oncall", "format": "pagerduty"}, id="PagerDuty without a key"),
+        pytest.param(
+            NotificationSection, PAGER | {"url": "https://a", "url_file": "/u"}, id="PagerDuty with two addresses"
+        ),
+        pytest.param(NotificationSection, PAGER | {"format": "slack", "url": "https://a"}, id="Slack with a key"),
+        pytest.param(NotificationSection, {"name": "oncall", "format": "teams"}, id="Teams without an address"),
+    ],
+)
 def test_mistake_is_refused(section: Any, said: dict[str, object]) -> None:
     with pytest.raises(ValidationError):
         section.model_validate(said)

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from etcd_dr.config.stores import DirectorySection, S3Section, StoreSection, parse_store_url, resolve_store
-from rows import rows
 
 OFFSITE = StoreSection.model_validate({"name": "offsite", "s3": {"bucket": "backups", "endpoint": "https://minio"}})
 SETTINGS = {"endpoint": "https://s3.example:9000", "region": "eu-1", "path_style": True, "ca_file": "/pki/ca.crt"}
@@ -43,21 +42,6 @@ AS_OTHERS_WRITE = {
     "s3:backups/etcd": "s3://backups/etcd",
     "s3:/backups": "s3://backups",
     "https://minio.example/backups": "s3://backups?endpoint=https://minio.example",
-}
-COPIED = {
-    "R2": ("backups", "https://0a1b.r2.cloudflarestorage.com/backups/", "https://0a1b.r2.cloudflarestorage.com"),
-    "AWS": ("backups", "https://backups.s3.eu-central-1.amazonaws.com", "https://s3.eu-central-1.amazonaws.com"),
-    "Spaces": ("backups", "https://backups.fra1.digitaloceanspaces.com", "https://fra1.digitaloceanspaces.com"),
-    "this machine": ("backups", "http://backups.localhost:9000", "http://localhost:9000"),
-    "server called like its bucket": ("minio", "https://minio.example.com", "https://minio.example.com"),
-    "behind a path": ("backups", "https://x.supabase.co/storage/v1/s3", "https://x.supabase.co/storage/v1/s3"),
-}
-NO_BUCKETS = {
-    "URL": ({"bucket": "s3://backups/etcd"}, "use bucket: backups, and set prefix: etcd"),
-    "path": ({"bucket": "backups/etcd"}, "use bucket: backups, and set prefix: etcd"),
-    "ARN": ({"bucket": "arn:aws:s3:::backups/etcd"}, "use bucket: backups, and set prefix: etcd"),
-    "blank": ({"bucket": "my backups"}, "specify only the name"),
-    "no scheme": ({"bucket": "backups", "endpoint": "s3.example.com/backups"}, "use https://s3.example.com, or http"),
 }
 
 
@@ -111,12 +95,51 @@ def test_bucket_as_others_write_it_is_refused_with_our_spelling(text: str, right
     assert parse_store_url(right).s3 is not None
 
 
-@rows("bucket, said, server", COPIED)
+@pytest.mark.parametrize(
+    ("bucket", "said", "server"),
+    [
+        pytest.param(
+            "backups",
+            "https://0a1b.r2.cloudflarestorage.com/backups/",
+            "https://0a1b.r2.cloudflarestorage.com",
+            id="R2",
+        ),
+        pytest.param(
+            "backups",
+            "https://backups.s3.eu-central-1.amazonaws.com",
+            "https://s3.eu-central-1.amazonaws.com",
+            id="AWS",
+        ),
+        pytest.param(
+            "backups", "https://backups.fra1.digitaloceanspaces.com", "https://fra1.digitaloceanspaces.com", id="Spaces"
+        ),
+        pytest.param("backups", "http://backups.localhost:9000", "http://localhost:9000", id="this machine"),
+        pytest.param(
+            "minio", "https://minio.example.com", "https://minio.example.com", id="server called like its bucket"
+        ),
+        pytest.param(
+            "backups", "https://x.supabase.co/storage/v1/s3", "https://x.supabase.co/storage/v1/s3", id="behind a path"
+        ),
+    ],
+)
 def test_endpoint_that_was_copied_with_its_bucket_is_that_of_the_server(bucket: str, said: str, server: str) -> None:
     assert S3Section(bucket=bucket, endpoint=said).endpoint == server
 
 
-@rows("said, right", NO_BUCKETS)
+@pytest.mark.parametrize(
+    ("said", "right"),
+    [
+        pytest.param({"bucket": "s3://backups/etcd"}, "use bucket: backups, and set prefix: etcd", id="URL"),
+        pytest.param({"bucket": "backups/etcd"}, "use bucket: backups, and set prefix: etcd", id="path"),
+        pytest.param({"bucket": "arn:aws:s3:::backups/etcd"}, "use bucket: backups, and set prefix: etcd", id="ARN"),
+        pytest.param({"bucket": "my backups"}, "specify only the name", id="blank"),
+        pytest.param(
+            {"bucket": "backups", "endpoint": "s3.example.com/backups"},
+            "use https://s3.example.com, or http",
+            id="no scheme",
+        ),
+    ],
+)
 def test_bucket_of_the_configuration_is_answered_with_the_line_to_write(said: dict[str, str], right: str) -> None:
     with pytest.raises(ValidationError, match=right):
         S3Section.model_validate(said)

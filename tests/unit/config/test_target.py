@@ -129,24 +129,45 @@ def test_target_is_what_was_said_nearest(file: str, said: str, facts: dict[str, 
 
 
 NOT_CHECKED = "^TLS certificate verification is disabled"
-NOTES = {
-    "nothing was left out": ("", f"endpoints=h:1 {TLS} {ROOT}", []),
-    "certificates may be another's": ("", "endpoints=h:1 ENDPOINTS=m1:1 CACERT=/ca", ["_ENDPOINTS.*ETCDCTL_CACERT"]),
-    "unknown variable": ("", "endpoints=h:1 ENDPOINTS=m1:1 CACERT=/ca OTHER=x", ["_ENDPOINTS", "ETCDCTL_OTHER"]),
-    "variables beside a file": (ONE, f"ENDPOINTS=h:1 CACERT=/ca {ROOT}", ["ETCDCTL_ENDPOINTS, ETCDCTL_USER"]),
-    "with what counts instead": (ONE, "ENDPOINTS=h:1", ["https://m1:1"]),
-    "unless they say the same": (ONE, "ENDPOINTS=m1:1 CACERT=/ca", []),
-    "member of the file": (ONE, "endpoints=m1:1", []),
-    "stranger to the file": (ONE, "endpoints=h:1", ["cacert"]),
-    "unchecked by variable": ("", f"endpoints=h:1 {WAITS}", [NOT_CHECKED]),
-    "unchecked by flag": (ONE, f"{HASTY} DIAL_TIMEOUT=3000ms INSECURE_SKIP_TLS_VERIFY=false", [NOT_CHECKED]),
-    "unchecked by the file, with a password": (UNCHECKED, "", ["password"]),
-    "timeouts beside a file": (ONE, f"{WAITS} DIAL_TIMEOUT=soon", ["(?=.*_DIAL_)(?=.*_COMMAND_)(?=.*_INSECURE_)"]),
-    "Talos is always checked": (TALOS, HASTY, ["--insecure-skip-tls-verify"]),
-}
 
 
-@rows("file, said, patterns", NOTES)
+@pytest.mark.parametrize(
+    ("file", "said", "patterns"),
+    [
+        pytest.param("", f"endpoints=h:1 {TLS} {ROOT}", [], id="nothing was left out"),
+        pytest.param(
+            "",
+            "endpoints=h:1 ENDPOINTS=m1:1 CACERT=/ca",
+            ["_ENDPOINTS.*ETCDCTL_CACERT"],
+            id="certificates may be another's",
+        ),
+        pytest.param(
+            "",
+            "endpoints=h:1 ENDPOINTS=m1:1 CACERT=/ca OTHER=x",
+            ["_ENDPOINTS", "ETCDCTL_OTHER"],
+            id="unknown variable",
+        ),
+        pytest.param(
+            ONE, f"ENDPOINTS=h:1 CACERT=/ca {ROOT}", ["ETCDCTL_ENDPOINTS, ETCDCTL_USER"], id="variables beside a file"
+        ),
+        pytest.param(ONE, "ENDPOINTS=h:1", ["https://m1:1"], id="with what counts instead"),
+        pytest.param(ONE, "ENDPOINTS=m1:1 CACERT=/ca", [], id="unless they say the same"),
+        pytest.param(ONE, "endpoints=m1:1", [], id="member of the file"),
+        pytest.param(ONE, "endpoints=h:1", ["cacert"], id="stranger to the file"),
+        pytest.param("", f"endpoints=h:1 {WAITS}", [NOT_CHECKED], id="unchecked by variable"),
+        pytest.param(
+            ONE, f"{HASTY} DIAL_TIMEOUT=3000ms INSECURE_SKIP_TLS_VERIFY=false", [NOT_CHECKED], id="unchecked by flag"
+        ),
+        pytest.param(UNCHECKED, "", ["password"], id="unchecked by the file, with a password"),
+        pytest.param(
+            ONE,
+            f"{WAITS} DIAL_TIMEOUT=soon",
+            ["(?=.*_DIAL_)(?=.*_COMMAND_)(?=.*_INSECURE_)"],
+            id="timeouts beside a file",
+        ),
+        pytest.param(TALOS, HASTY, ["--insecure-skip-tls-verify"], id="Talos is always checked"),
+    ],
+)
 def test_what_does_not_count_or_is_not_checked_is_told(file: str, said: str, patterns: list[str]) -> None:
     for pattern, note in zip(patterns, resolve(file, said).etcd_notes, strict=True):
         assert re.search(pattern, note)
@@ -226,19 +247,20 @@ def test_what_does_not_fit_is_blamed_on_who_said_it(
     assert "hunter2" not in f"{raised.value} {raised.value.next_step} {raised.value.context}"
 
 
-MISSING = {
-    "etcd": (Target.require_etcd, "no etcd endpoints", ["--endpoints"]),
-    "Talos": (Target.require_talos, "Talos", ["--talosconfig"]),
-    "store": (Target.require_store, "no store", ["--store"]),
-    "nothing is stored in clear unasked": (
-        Target.require_recipients,
-        "no recipient",
-        ["etcd-dr keygen", "--no-encryption"],
-    ),
-}
-
-
-@rows("need, words, ways", MISSING)
+@pytest.mark.parametrize(
+    ("need", "words", "ways"),
+    [
+        pytest.param(Target.require_etcd, "no etcd endpoints", ["--endpoints"], id="etcd"),
+        pytest.param(Target.require_talos, "Talos", ["--talosconfig"], id="Talos"),
+        pytest.param(Target.require_store, "no store", ["--store"], id="store"),
+        pytest.param(
+            Target.require_recipients,
+            "no recipient",
+            ["etcd-dr keygen", "--no-encryption"],
+            id="nothing is stored in clear unasked",
+        ),
+    ],
+)
 def test_what_is_missing_is_said_when_it_is_needed(
     need: Callable[[Target], object], words: str, ways: list[str]
 ) -> None:
@@ -269,16 +291,22 @@ def test_identity_that_is_said_stands_beside_those_that_are_here(tmp_path: Path)
 
 
 SYSTEMD = f"{ETCD}, control_plane: {{platform: systemd, nodes: [{{name: cp1}}]"
-PLATFORMS = {
-    "by its files": (ETCD.replace("}", ", cert: /var/lib/rancher/rke2/server/tls/etcd/client.crt, key: /k}"), "rke2"),
-    "by its unit": (SYSTEMD + ", systemd: {unit: k3s.service}}", "k3s"),
-    "by its token": ("watch: {store: own, token_file: /data/k3s/server/token}", "k3s"),
-    "etcd's own unit": (SYSTEMD + "}", "systemd"),
-    "other files": (ETCD.replace("}", ", cert: /etc/etcd/client.crt, key: /k}"), ""),
-}
 
 
-@rows("cluster, platform", PLATFORMS)
+@pytest.mark.parametrize(
+    ("cluster", "platform"),
+    [
+        pytest.param(
+            ETCD.replace("}", ", cert: /var/lib/rancher/rke2/server/tls/etcd/client.crt, key: /k}"),
+            "rke2",
+            id="by its files",
+        ),
+        pytest.param(SYSTEMD + ", systemd: {unit: k3s.service}}", "k3s", id="by its unit"),
+        pytest.param("watch: {store: own, token_file: /data/k3s/server/token}", "k3s", id="by its token"),
+        pytest.param(SYSTEMD + "}", "systemd", id="etcd's own unit"),
+        pytest.param(ETCD.replace("}", ", cert: /etc/etcd/client.crt, key: /k}"), "", id="other files"),
+    ],
+)
 def test_distribution_is_known_so_that_its_own_commands_are_advised(cluster: str, platform: str) -> None:
     target = resolve(ONE.replace(ETCD, cluster), "")
 

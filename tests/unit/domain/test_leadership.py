@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -19,7 +20,6 @@ from etcd_dr.domain.operator.leadership import (
     should_release_lease,
 )
 from fakes.clock import MORNING
-from rows import rows
 
 TIMINGS = LeaseTimings(lease_seconds=30, renew_deadline_seconds=20, retry_seconds=5, request_seconds=4)
 FREE = LeaseRecord("prod", version="1")
@@ -49,20 +49,29 @@ def spread(*views: Candidacy) -> LeaseDistribution:
     return LeaseDistribution.from_candidacies(views, me="a", now=1)
 
 
-FREE_FROM = {
-    "one that does not exist": ([(5, None)], 5),
-    "one that was let go": ([(5, FREE)], 5),
-    "a whole lease after our first sight of the beat": ([(100, THEIRS), (120, replace(THEIRS, version="9"))], 130),
-    "each beat begins the wait anew": (
-        [(100, THEIRS), (125, replace(THEIRS, renewed_at=MORNING.replace(minute=1)))],
-        155,
-    ),
-    "a wish of another replica is no beat": ([(100, THEIRS), (129, replace(THEIRS, wanted_by="c", version="2"))], 130),
-    "the longer of two durations counts": ([(0, replace(THEIRS, lease_seconds=90))], 90),
-}
-
-
-@rows("sights, second", FREE_FROM)
+@pytest.mark.parametrize(
+    ("sights", "second"),
+    [
+        pytest.param([(5, None)], 5, id="one that does not exist"),
+        pytest.param([(5, FREE)], 5, id="one that was let go"),
+        pytest.param(
+            [(100, THEIRS), (120, replace(THEIRS, version="9"))],
+            130,
+            id="a whole lease after our first sight of the beat",
+        ),
+        pytest.param(
+            [(100, THEIRS), (125, replace(THEIRS, renewed_at=MORNING.replace(minute=1)))],
+            155,
+            id="each beat begins the wait anew",
+        ),
+        pytest.param(
+            [(100, THEIRS), (129, replace(THEIRS, wanted_by="c", version="2"))],
+            130,
+            id="a wish of another replica is no beat",
+        ),
+        pytest.param([(0, replace(THEIRS, lease_seconds=90))], 90, id="the longer of two durations counts"),
+    ],
+)
 def test_lease_is_free(sights: list[tuple[int, LeaseRecord | None]], second: int) -> None:
     assert seen(*sights).free_seconds(second) == 0
     assert second == sights[-1][0] or seen(*sights).free_seconds(second - 0.1) is None

@@ -6,6 +6,8 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
+import pytest
+
 from etcd_dr.domain.operator.requests import (
     UID_LABEL,
     RecordChanges,
@@ -19,7 +21,6 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalog import catalog_of
 from fakes.clock import MORNING
 from fakes.shorthand import changed, written
-from rows import rows
 
 OLD, MIDDLE, NEW, DAMAGED, GONE = written("20T01..20T03 20T03,damaged 19")
 ASKING = RequestResource(RequestKind.SNAPSHOT, "prod", "now", uid="asking", version="1", created_at=MORNING)
@@ -39,19 +40,21 @@ STALE = record_of(OLD, result=None, uid="stale")
 SURPLUS = (record_of(OLD), record_of(GONE))
 
 # The objects that are there, the newest of three snapshots of which two are to be shown, and what changes.
-SITUATIONS = {
-    "the newest come first and the rest not at all": ([], NEW, {"to_put": (NEW, MIDDLE)}),
-    "what is right already is left alone": (SHOWN, NEW, {}),
-    "what fell out of the limit or the store goes": ([*SHOWN, *SURPLUS], NEW, {"to_delete": SURPLUS}),
-    "one that turned out damaged is shown so": (SHOWN, DAMAGED, {"to_put": (DAMAGED,)}),
-    "a request shows its snapshot, also before its answer": ([ASKING, SHOWN[1]], ASKED_FOR, {}),
-    "when the request has gone, the record comes": ([SHOWN[1]], ASKED_FOR, {"to_put": (ASKED_FOR,)}),
-    "an answer that is right stays": ([DONE, SHOWN[1]], ASKED_FOR, {}),
-    "an answer hides no damage": ([DONE, SHOWN[1]], FOUND_DAMAGED, {"to_refresh": ((DONE, FOUND_DAMAGED),)}),
-    "records of other clusters are not touched": ([*SHOWN, record_of(GONE, cluster="edge")], NEW, {}),
-    "a twin goes": ([TWIN, *SHOWN], NEW, {"to_delete": (TWIN,)}),
-    "a shell goes after a moment": ([*SHOWN, FRESH, STALE], NEW, {"to_delete": (STALE,)}),
-}
+SITUATIONS = [
+    pytest.param([], NEW, {"to_put": (NEW, MIDDLE)}, id="the newest come first and the rest not at all"),
+    pytest.param(SHOWN, NEW, {}, id="what is right already is left alone"),
+    pytest.param([*SHOWN, *SURPLUS], NEW, {"to_delete": SURPLUS}, id="what fell out of the limit or the store goes"),
+    pytest.param(SHOWN, DAMAGED, {"to_put": (DAMAGED,)}, id="one that turned out damaged is shown so"),
+    pytest.param([ASKING, SHOWN[1]], ASKED_FOR, {}, id="a request shows its snapshot, also before its answer"),
+    pytest.param([SHOWN[1]], ASKED_FOR, {"to_put": (ASKED_FOR,)}, id="when the request has gone, the record comes"),
+    pytest.param([DONE, SHOWN[1]], ASKED_FOR, {}, id="an answer that is right stays"),
+    pytest.param(
+        [DONE, SHOWN[1]], FOUND_DAMAGED, {"to_refresh": ((DONE, FOUND_DAMAGED),)}, id="an answer hides no damage"
+    ),
+    pytest.param([*SHOWN, record_of(GONE, cluster="edge")], NEW, {}, id="records of other clusters are not touched"),
+    pytest.param([TWIN, *SHOWN], NEW, {"to_delete": (TWIN,)}, id="a twin goes"),
+    pytest.param([*SHOWN, FRESH, STALE], NEW, {"to_delete": (STALE,)}, id="a shell goes after a moment"),
+]
 
 
 def planned(seen: list[RequestResource], newest: Snapshot, *, limit: int = 2) -> RecordChanges:
@@ -59,7 +62,7 @@ def planned(seen: list[RequestResource], newest: Snapshot, *, limit: int = 2) ->
     return plan_records(catalog_of(OLD, MIDDLE, newest), seen, store="main", limit=limit, now=now)
 
 
-@rows("seen, newest, changes", SITUATIONS)
+@pytest.mark.parametrize(("seen", "newest", "changes"), SITUATIONS)
 def test_records_follow_the_store(seen: list[RequestResource], newest: Snapshot, changes: dict[str, Any]) -> None:
     assert planned(seen, newest) == RecordChanges(**changes)
 

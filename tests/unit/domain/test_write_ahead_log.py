@@ -21,7 +21,6 @@ from etcd_dr.domain.write_ahead_log import (
     read_wal_identity,
 )
 from fakes.member_log import MemberLogFile, Request, condition, delete, framed, number, put, text, txn
-from rows import rows
 
 MEMBER, CLUSTER = 0x8E9E05C52164694D, 0xCDF818194E3A8C32
 KEY = b"/registry/pods/shop/a"
@@ -75,16 +74,16 @@ def test_only_the_first_file_of_a_fresh_directory_is_asked() -> None:
     assert [is_first_wal(name) for name in names] == [True, False, False]
 
 
-BEHIND_THE_HEAD = {
-    "nothing": b"",
-    "a record whose checksum is not carried on": frame(5, crc32c(b"\x08\x00", 0), b"\x08\x00"),
-    "an entry": frame(2, 7, b"\x08\x01"),
-    "what cannot be read": b"\xff" * 40,
-    "something behind zeros": bytes(3000) + b"\x01",
-}
-
-
-@rows("behind", BEHIND_THE_HEAD)
+@pytest.mark.parametrize(
+    "behind",
+    [
+        pytest.param(b"", id="nothing"),
+        pytest.param(frame(5, crc32c(b"\x08\x00", 0), b"\x08\x00"), id="a record whose checksum is not carried on"),
+        pytest.param(frame(2, 7, b"\x08\x01"), id="an entry"),
+        pytest.param(b"\xff" * 40, id="what cannot be read"),
+        pytest.param(bytes(3000) + b"\x01", id="something behind zeros"),
+    ],
+)
 def test_log_is_unused_only_where_that_is_certain(behind: bytes) -> None:
     """An entry may be a write that was confirmed."""
     whole = (head() + behind).ljust(WAL_HEAD_BYTES, b"\0")

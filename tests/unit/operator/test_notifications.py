@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from datetime import timedelta
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.operator.notifications import ReceiverPreferences
 from etcd_dr.errors import Failure, FileUnreadable, NotificationFailed
 from etcd_dr.operator.metrics import OperatorMetrics
@@ -15,13 +16,12 @@ from fakes.conditions import message
 from fakes.leadership import FakeLeadership
 from fakes.notifier import FakeNotifier
 from fakes.until import until
-from scenarios.world import World
 
 FAILING = {"failures": 2, "last_failure": Failure("store.denied", "the key is expired", "Renew it.")}
 AT_ONCE = ReceiverPreferences(settle=timedelta(0))
 
 
-class SenderWorld(World):
+class SenderWorld(FakeEnvironment):
     """A board of two clusters, and a receiver; `speaks_of` are the clusters that are led here."""
 
     def __init__(self) -> None:

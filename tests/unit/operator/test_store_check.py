@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import DrillSection
 from etcd_dr.errors import StoreDenied, StoreError, StoreFull, StoreMisconfigured, StoreUnreachable
 from etcd_dr.operator.store_check import CHECK_INTERVAL, find_snapshot_problem
-from scenarios.operator_world import OperatorWorld
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> OperatorWorld:
-    world = OperatorWorld(tmp_path)
+def world(tmp_path: Path) -> OperatorHarness:
+    world = OperatorHarness(tmp_path)
     world.configure(scratch_dir=tmp_path)
     return world
 
@@ -32,7 +32,7 @@ def world(tmp_path: Path) -> OperatorWorld:
     ],
 )
 def test_failed_check_reports_its_cause(
-    world: OperatorWorld, operation: str, error: StoreError, is_usable: bool
+    world: OperatorHarness, operation: str, error: StoreError, is_usable: bool
 ) -> None:
     world.store.fail(operation, error)
     check = world.controller.store_check
@@ -43,7 +43,7 @@ def test_failed_check_reports_its_cause(
     assert error.message in failure.message
 
 
-def test_outage_is_reported_but_the_store_stays_usable(world: OperatorWorld) -> None:
+def test_outage_is_reported_but_the_store_stays_usable(world: OperatorHarness) -> None:
     check = world.controller.store_check
     assert check.run() is None
 
@@ -53,7 +53,9 @@ def test_outage_is_reported_but_the_store_stays_usable(world: OperatorWorld) -> 
 
 
 @pytest.mark.parametrize(("error", "is_usable"), [(StoreUnreachable("timeout"), True), (StoreDenied("revoked"), False)])
-def test_restarted_container_tolerates_only_an_outage(world: OperatorWorld, error: StoreError, is_usable: bool) -> None:
+def test_restarted_container_tolerates_only_an_outage(
+    world: OperatorHarness, error: StoreError, is_usable: bool
+) -> None:
     world.controller.store_check.run()
     world.restart()
     world.store.fail("list", error)
@@ -63,7 +65,7 @@ def test_restarted_container_tolerates_only_an_outage(world: OperatorWorld, erro
     assert world.controller.store_check.is_usable is is_usable
 
 
-def test_restart_with_other_store_settings_does_not_tolerate_an_outage(world: OperatorWorld) -> None:
+def test_restart_with_other_store_settings_does_not_tolerate_an_outage(world: OperatorHarness) -> None:
     world.controller.store_check.run()
     world.configure(store=world.target.store.model_copy(update={"prefix": "other"}))
     world.store.faults.is_gone = True
@@ -73,7 +75,7 @@ def test_restart_with_other_store_settings_does_not_tolerate_an_outage(world: Op
     assert not world.controller.store_check.is_usable
 
 
-def test_operator_that_only_runs_drills_needs_no_write_access(world: OperatorWorld) -> None:
+def test_operator_that_only_runs_drills_needs_no_write_access(world: OperatorHarness) -> None:
     world.configure(schedule=None, drill=DrillSection(cron="@daily"))
     world.store.fail("check_writable", StoreDenied("read-only credentials"))
     check = world.controller.store_check
@@ -81,7 +83,7 @@ def test_operator_that_only_runs_drills_needs_no_write_access(world: OperatorWor
     assert (check.run().code, check.is_usable) == ("store.denied", True)
 
 
-def test_repaired_store_becomes_usable_and_work_resumes_once(world: OperatorWorld) -> None:
+def test_repaired_store_becomes_usable_and_work_resumes_once(world: OperatorHarness) -> None:
     check, repairs = world.controller.store_check, []
     check.on_repaired = lambda: repairs.append("repaired")
     world.store.fail("list", StoreMisconfigured("the bucket does not exist"), times=2)
@@ -93,7 +95,7 @@ def test_repaired_store_becomes_usable_and_work_resumes_once(world: OperatorWorl
     assert len(world.events.of("store_check.failed")) == 1
 
 
-def test_repeated_requests_share_one_check(world: OperatorWorld) -> None:
+def test_repeated_requests_share_one_check(world: OperatorHarness) -> None:
     with ThreadPoolExecutor() as pool:
         for _ in range(5):
             world.controller.store_check.start(pool).result()
@@ -103,7 +105,7 @@ def test_repeated_requests_share_one_check(world: OperatorWorld) -> None:
     assert [operation for operation, _ in world.store.calls].count("check_writable") == 2
 
 
-def test_first_snapshot_must_finish_before_snapshots_count_as_stored(world: OperatorWorld) -> None:
+def test_first_snapshot_must_finish_before_snapshots_count_as_stored(world: OperatorHarness) -> None:
     world.controller.refresh()
     world.controller.check_health()
     assert find_snapshot_problem(world.scope.state, now=world.clock.now()).code == "operator.starting"
@@ -113,7 +115,7 @@ def test_first_snapshot_must_finish_before_snapshots_count_as_stored(world: Oper
     assert find_snapshot_problem(world.scope.state, now=world.clock.now()) is None
 
 
-def test_failed_snapshot_is_reported_although_the_store_passes_its_check(world: OperatorWorld) -> None:
+def test_failed_snapshot_is_reported_although_the_store_passes_its_check(world: OperatorHarness) -> None:
     world.store.fail("begin_upload", StoreMisconfigured("the proxy rejects large requests"))
 
     world.look_at_schedule()
@@ -122,7 +124,7 @@ def test_failed_snapshot_is_reported_although_the_store_passes_its_check(world: 
     assert "rejects large requests" in find_snapshot_problem(world.scope.state, now=world.clock.now()).message
 
 
-def test_unreachable_etcd_is_reported(world: OperatorWorld) -> None:
+def test_unreachable_etcd_is_reported(world: OperatorHarness) -> None:
     world.look_at_schedule()
     world.stop_etcd()
 

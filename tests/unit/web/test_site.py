@@ -31,7 +31,6 @@ from fakes.leadership import FakeLeadership
 from fakes.observations import healthy, silent
 from fakes.page_client import PageClient, served
 from fakes.status_board import HOUR, NOW, busy, kept, objects, outlook, report_of
-from rows import rows
 
 PAGES = ["/", *(f"/clusters/{name}" for name in ("prod", "staging", "edge-berlin", "lab", "edge-oslo"))]
 HOSTILE = "<script>alert(1)</script>\x1b[2J\u202e'\"><img src=x onerror=alert(2)>"
@@ -290,26 +289,45 @@ def test_what_vanished_is_told_with_the_command_that_brings_it_back(client: Page
     )
 
 
-CARDS = {
-    "nothing vanished": (objects(), "No object counts decreased between the snapshots", "taken by another process"),
-    "nothing was counted yet": (None, "shown after the operator has taken two snapshots", "No object counts decreased"),
-    "one was": (replace(objects(), since=None), "shown after the next snapshot", "No object counts decreased"),
-    "one could not be": (
-        replace(objects(), since=None, counts=None),
-        "objects.not_counted",
-        "No object counts decreased",
-    ),
-    "a newer one was not": (replace(objects(), taken_at=NOW - 2 * HOUR), "taken by another process", "are shown after"),
-    "etcd without Kubernetes": (replace(objects(), counts={}), " hidden>\n", "are shown after"),
-    "a name that is no namespace is in no command": (
-        objects(NamespaceLoss("a; id", (("Secret", 1),))),
-        "a; id",
-        "etcd-dr",
-    ),
-}
-
-
-@rows("counted, said, unsaid", CARDS)
+@pytest.mark.parametrize(
+    ("counted", "said", "unsaid"),
+    [
+        pytest.param(
+            objects(),
+            "No object counts decreased between the snapshots",
+            "taken by another process",
+            id="nothing vanished",
+        ),
+        pytest.param(
+            None,
+            "shown after the operator has taken two snapshots",
+            "No object counts decreased",
+            id="nothing was counted yet",
+        ),
+        pytest.param(
+            replace(objects(), since=None), "shown after the next snapshot", "No object counts decreased", id="one was"
+        ),
+        pytest.param(
+            replace(objects(), since=None, counts=None),
+            "objects.not_counted",
+            "No object counts decreased",
+            id="one could not be",
+        ),
+        pytest.param(
+            replace(objects(), taken_at=NOW - 2 * HOUR),
+            "taken by another process",
+            "are shown after",
+            id="a newer one was not",
+        ),
+        pytest.param(replace(objects(), counts={}), " hidden>\n", "are shown after", id="etcd without Kubernetes"),
+        pytest.param(
+            objects(NamespaceLoss("a; id", (("Secret", 1),))),
+            "a; id",
+            "etcd-dr",
+            id="a name that is no namespace is in no command",
+        ),
+    ],
+)
 def test_card_of_vanished_objects(client: PageClient, counted: SnapshotObjects | None, said: str, unsaid: str) -> None:
     card = vanished_card(client, counted)
 

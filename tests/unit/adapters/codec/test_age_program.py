@@ -13,11 +13,11 @@ from pathlib import Path
 import pyrage
 import pytest
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import EtcdDrError, ToolFailed, ToolMissing
 from real.peers.age_plugin import PluginKey, bech32, install
-from scenarios.command_line import CommandLine
 
 FindProgram = Callable[[str], Path]
 POST_QUANTUM = bech32("age1pq", bytes(1216))

@@ -20,7 +20,6 @@ import zstandard
 from etcd_dr.adapters.codec import AgeIdentity, EnvelopeDecoder, EnvelopeEncoder, parse_recipients
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, UnsupportedFormat
-from rows import rows
 
 PLAIN = random.Random(5).randbytes(100_000) + bytes(700_000)
 ALICE = pyrage.x25519.Identity.generate()
@@ -172,23 +171,25 @@ def _armored(body: bytes) -> bytes:
 
 
 ARMORED = pyrage.encrypt(BLOCK[:100_000], [ALICE.to_public()], armored=True)
-REFUSED = {
-    "armor that is cut": (ARMORED[:-30], SnapshotDamaged, None),
-    "armor that is followed by more": (ARMORED + b"xyz", SnapshotDamaged, None),
-    "a passphrase, which no identity opens": (PASSPHRASE, UnsupportedFormat, "passphrase"),
-    "a passphrase in armor": (_armored(PASSPHRASE), UnsupportedFormat, "passphrase"),
-    **{
-        f"no age file: {body[:9]!r}": (body, SnapshotDamaged, None)
-        for body in (b"", b"x", b"hello, this is a text\n" * 9, b"age-encryption.org/v1\n", bytes(9000))
-    },
-}
 
 
 def test_armored_files_are_recognised_and_opened() -> None:
     assert unpacked("age", ARMORED) == BLOCK[:100_000]
 
 
-@rows("body, kind, words", REFUSED)
+@pytest.mark.parametrize(
+    ("body", "kind", "words"),
+    [
+        pytest.param(ARMORED[:-30], SnapshotDamaged, None, id="armor that is cut"),
+        pytest.param(ARMORED + b"xyz", SnapshotDamaged, None, id="armor that is followed by more"),
+        pytest.param(PASSPHRASE, UnsupportedFormat, "passphrase", id="a passphrase, which no identity opens"),
+        pytest.param(_armored(PASSPHRASE), UnsupportedFormat, "passphrase", id="a passphrase in armor"),
+        *[
+            pytest.param(body, SnapshotDamaged, None, id=f"no age file: {body[:9]!r}")
+            for body in (b"", b"x", b"hello, this is a text\n" * 9, b"age-encryption.org/v1\n", bytes(9000))
+        ],
+    ],
+)
 def test_what_cannot_be_opened_is_refused(body: bytes, kind: type[Exception], words: str | None) -> None:
     with pytest.raises(kind, match=words):
         unpacked("age", body)

@@ -24,7 +24,6 @@ from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys
 from etcd_dr.errors import EtcdDrError, FileUnreadable, RecipientInvalid
 from real.peers.age_plugin import bech32, install
-from rows import rows
 
 ED25519 = ed25519.Ed25519PrivateKey.generate()
 RSA = rsa.generate_private_key(65537, 2048)
@@ -113,27 +112,28 @@ def in_pem(kind: str, text: str) -> str:
 
 LOCKED = RSA.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, BestAvailableEncryption(b"hunter2")).decode()
 # The file, the place in it that the error names, and words of the error.
-NO_IDENTITIES = {
-    "empty": ("", "", ""),
-    "a comment": ("# only a comment\n", "", ""),
-    "too short, and maybe the only key": (
+NO_IDENTITIES = [
+    pytest.param("", "", "", id="empty"),
+    pytest.param("# only a comment\n", "", "", id="a comment"),
+    pytest.param(
         "# fine\nAGE-SECRET-KEY-1SHORT-s3cr3t\n",
         ", line 2",
         "Do not modify or overwrite this file",
+        id="too short, and maybe the only key",
     ),
-    "words": ("correct horse battery staple s3cr3t\n", ", line 1", ""),
-    "of a plug-in": ("AGE-PLUGIN-YUBIKEY-1QYPS3CR3T s3cr3t\n", ", line 1", ""),
-    "of SSH": (in_pem("OPENSSH", "s3cr3t"), "", ""),
-    "of SSH, cut off": (in_pem("OPENSSH", "b3BlbnNzaC1rZXktdjEA"), "", ""),
-    "of RSA, cut off": (in_pem("RSA", "Proc-Type: 4,ENCRYPTED\n\nAAAA"), "", ""),
-    "of SSH with a passphrase": (LOCKED, "", "without a passphrase"),
-    "encrypted": ("age-encryption.org/v1\n-> scrypt s3cr3t 18\n", "", ""),
-    "huge": ("s3cr3t" + "x" * (1 << 20), "", ""),
-    "binary": ("\0s3cr3t\xff", ", line 1", ""),
-}
+    pytest.param("correct horse battery staple s3cr3t\n", ", line 1", "", id="words"),
+    pytest.param("AGE-PLUGIN-YUBIKEY-1QYPS3CR3T s3cr3t\n", ", line 1", "", id="of a plug-in"),
+    pytest.param(in_pem("OPENSSH", "s3cr3t"), "", "", id="of SSH"),
+    pytest.param(in_pem("OPENSSH", "b3BlbnNzaC1rZXktdjEA"), "", "", id="of SSH, cut off"),
+    pytest.param(in_pem("RSA", "Proc-Type: 4,ENCRYPTED\n\nAAAA"), "", "", id="of RSA, cut off"),
+    pytest.param(LOCKED, "", "without a passphrase", id="of SSH with a passphrase"),
+    pytest.param("age-encryption.org/v1\n-> scrypt s3cr3t 18\n", "", "", id="encrypted"),
+    pytest.param("s3cr3t" + "x" * (1 << 20), "", "", id="huge"),
+    pytest.param("\0s3cr3t\xff", ", line 1", "", id="binary"),
+]
 
 
-@rows("body, place, words", NO_IDENTITIES)
+@pytest.mark.parametrize(("body", "place", "words"), NO_IDENTITIES)
 def test_what_is_no_identity_file_is_named_without_its_content(file: Path, body: str, place: str, words: str) -> None:
     """Among the keys at hand it is untold: it may be the very key that is looked for."""
     file.write_text(body)

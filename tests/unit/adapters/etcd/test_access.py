@@ -24,7 +24,6 @@ from etcd_dr.domain.auth_users import BCRYPT_HASH_BYTES
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint_commands
 from fakes.etcd_section import authority_in, etcd_section
-from rows import rows
 
 URLS = {
     "https://10.0.0.1:2379": ("10.0.0.1:2379", True),
@@ -106,19 +105,25 @@ def with_passphrase(path: Path) -> None:
     path.write_bytes(key.private_bytes(pem.Encoding.PEM, pem.PrivateFormat.PKCS8, pem.BestAvailableEncryption(b"x")))
 
 
-SPOILT = {
-    **{f"no {name}": (name, Path.unlink, "", "") for name in ("ca", "certificate", "key")},
-    **{
-        f"{name} is no PEM": (name, lambda path: path.write_text("x\n"), "", "")
-        for name in ("ca", "certificate", "key")
-    },
-    "another's key": ("key", lambda path: authority_in(path.parent / "x").issue("x").key.replace(path), "", "openssl"),
-    "no operator can be asked for a passphrase": ("key", with_passphrase, "passphrase", ""),
-    "OpenSSL reads it itself": ("certificate", as_utf16, "UTF-16", "iconv"),
-}
-
-
-@rows("which, spoil, message, step", SPOILT)
+@pytest.mark.parametrize(
+    ("which", "spoil", "message", "step"),
+    [
+        *[pytest.param(name, Path.unlink, "", "", id=f"no {name}") for name in ("ca", "certificate", "key")],
+        *[
+            pytest.param(name, lambda path: path.write_text("x\n"), "", "", id=f"{name} is no PEM")
+            for name in ("ca", "certificate", "key")
+        ],
+        pytest.param(
+            "key",
+            lambda path: authority_in(path.parent / "x").issue("x").key.replace(path),
+            "",
+            "openssl",
+            id="another's key",
+        ),
+        pytest.param("key", with_passphrase, "passphrase", "", id="no operator can be asked for a passphrase"),
+        pytest.param("certificate", as_utf16, "UTF-16", "iconv", id="OpenSSL reads it itself"),
+    ],
+)
 def test_spoilt_file_is_named(files: TlsFiles, which: str, spoil: Callable[..., None], message: str, step: str) -> None:
     spoil(getattr(files, which))
 

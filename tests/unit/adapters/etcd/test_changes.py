@@ -15,7 +15,6 @@ from etcd_dr.adapters.etcd.connection import MemberConnection
 from etcd_dr.adapters.etcd.history import MemberHistory
 from etcd_dr.adapters.etcd.proto import kv_pb2, rpc_pb2
 from etcd_dr.errors import EtcdError
-from rows import rows
 
 CONFIG = b"/registry/configmaps/shop/a"
 
@@ -106,14 +105,23 @@ def test_compactions_in_between_move_the_beginning() -> None:
 
 
 DENIED = "etcdserver: permission denied"
-NO_HISTORY = {
-    "it is compacted all the time": ([compacted(at, revision=at + 5) for at in range(10, 20)], None, 5),
-    "half of the changes would be taken for all": ([watched(5, put(3))], None, 1),
-    "a user may read some keys only": ([[answer(5, created=True, canceled=True, cancel_reason=DENIED)]], DENIED, 1),
-}
 
 
-@rows("scripts, why, watches", NO_HISTORY)
+@pytest.mark.parametrize(
+    ("scripts", "why", "watches"),
+    [
+        pytest.param(
+            [compacted(at, revision=at + 5) for at in range(10, 20)], None, 5, id="it is compacted all the time"
+        ),
+        pytest.param([watched(5, put(3))], None, 1, id="half of the changes would be taken for all"),
+        pytest.param(
+            [[answer(5, created=True, canceled=True, cancel_reason=DENIED)]],
+            DENIED,
+            1,
+            id="a user may read some keys only",
+        ),
+    ],
+)
 def test_watch_that_does_not_come_to_the_end_is_no_history(scripts: list[Any], why: str | None, watches: int) -> None:
     member = ScriptedConnection(*scripts)
 

@@ -31,7 +31,6 @@ from fakes.etcd_section import HeldClock, authority_in, connected, etcd_section
 from fakes.loopback import closed_port
 from fakes.served_etcd import answer_with
 from real.peers.silent_server import silent_port
-from rows import rows
 
 HOUR, UP = 3600.0, "up"
 """A deadline of an hour does not pass: a test that would wait for it fails."""
@@ -208,15 +207,15 @@ def test_silence_before_the_first_message_or_in_the_login_ends_by_the_stall_dead
     assert caught.value.context["reason"] == "stalled"
 
 
-MID_STREAM = {
-    "silence": (lambda member, *_: setattr(member.clock, "runs", True), MemberTimeout, "stalled"),
-    "a reset is not the end": (lambda member, *_: member.balancer.cut(), MemberUnreachable, None),
-    "cancelled": (lambda _, connection, stream: stream.cancel(), Cancelled, None),
-    "connection closed": (lambda _, connection, stream: connection.close(), EtcdError, "closed"),
-}
-
-
-@rows("happens, kind, reason", MID_STREAM)
+@pytest.mark.parametrize(
+    ("happens", "kind", "reason"),
+    [
+        pytest.param(lambda member, *_: setattr(member.clock, "runs", True), MemberTimeout, "stalled", id="silence"),
+        pytest.param(lambda member, *_: member.balancer.cut(), MemberUnreachable, None, id="a reset is not the end"),
+        pytest.param(lambda _, connection, stream: stream.cancel(), Cancelled, None, id="cancelled"),
+        pytest.param(lambda _, connection, stream: connection.close(), EtcdError, "closed", id="connection closed"),
+    ],
+)
 def test_wait_in_the_middle_of_a_stream_is_ended(member: Member, happens: Any, kind: type, reason: str | None) -> None:
     member.sends = member.half_and_silence
     connection = member.connect()

@@ -29,7 +29,6 @@ from fakes.clock import FakeClock
 from fakes.etcd_section import authority_in, connected, etcd_section
 from fakes.loopback import Serve, closed_port, listening, server_tls
 from real.peers.silent_server import silent_port
-from rows import rows
 
 NOW, DAY = datetime.now(UTC), timedelta(days=1)  # the standard library's `ssl` judges by the machine's clock
 PAST = {"valid_from": NOW - 9 * DAY, "valid_until": NOW - DAY}
@@ -64,15 +63,15 @@ def diagnose_server(serve: Serve, client: TlsFiles | None = None) -> Any:
         return diagnose(f"127.0.0.1:{port}", client)
 
 
-CERTIFICATES = {
-    "the member's has expired": (PAST, {}, "expired", f"{NOW - DAY:%Y-%m-%d}"),
-    "the member's is of tomorrow": (FUTURE, {}, "not-yet-valid", f"{NOW + DAY:%Y-%m-%d}"),
-    "the member's is for clients": ({"serves": False}, {}, "purpose", ""),
-    "ours is of tomorrow": ({}, FUTURE, "client-not-yet-valid", ""),
-}
-
-
-@rows("its, ours, reason, said", CERTIFICATES)
+@pytest.mark.parametrize(
+    ("its", "ours", "reason", "said"),
+    [
+        pytest.param(PAST, {}, "expired", f"{NOW - DAY:%Y-%m-%d}", id="the member's has expired"),
+        pytest.param(FUTURE, {}, "not-yet-valid", f"{NOW + DAY:%Y-%m-%d}", id="the member's is of tomorrow"),
+        pytest.param({"serves": False}, {}, "purpose", "", id="the member's is for clients"),
+        pytest.param({}, FUTURE, "client-not-yet-valid", "", id="ours is of tomorrow"),
+    ],
+)
 def test_wrong_certificate_is_named(authority: LocalAuthority, its: Any, ours: Any, reason: str, said: str) -> None:
     error = diagnose_server(tls_server(authority.issue("server", **its), "h2"), authority.issue("client", **ours))
 

@@ -128,15 +128,17 @@ def test_what_stands_before_the_api_may_say_anything_and_is_told_by_its_title() 
     assert error.message == "GET /x: 502 Bad Gateway"
 
 
-WATCHES = {
-    "too old": (b'{"type": "ERROR", "object": {"code": 410, "message": "too old"}}', HistoryExpired, "old"),
-    "error without a word": (b'{"type": "ERROR", "object": {}}', ApiUnreachable, "HTTP 500"),
-    "no JSON": (b"<html>", KubernetesError, "not from a Kubernetes API server"),
-    "no event": (b"[]", KubernetesError, "not from a Kubernetes API server"),
-}
-
-
-@rows("line, kind, said", WATCHES)
+@pytest.mark.parametrize(
+    ("line", "kind", "said"),
+    [
+        pytest.param(
+            b'{"type": "ERROR", "object": {"code": 410, "message": "too old"}}', HistoryExpired, "old", id="too old"
+        ),
+        pytest.param(b'{"type": "ERROR", "object": {}}', ApiUnreachable, "HTTP 500", id="error without a word"),
+        pytest.param(b"<html>", KubernetesError, "not from a Kubernetes API server", id="no JSON"),
+        pytest.param(b"[]", KubernetesError, "not from a Kubernetes API server", id="no event"),
+    ],
+)
 def test_watch_yields_each_change_and_raises_what_ends_it(line: bytes, kind: type[KubernetesError], said: str) -> None:
     """The API reports inside the stream, after the status 200. Empty lines keep a connection alive."""
     changes, told = b'{"type": "ADDED", "object": {"a": 1}}\n\n{"type": "DELETED", "object": {}}\n', []

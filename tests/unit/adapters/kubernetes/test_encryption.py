@@ -15,7 +15,6 @@ import yaml
 from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.errors import ConfigError, DecryptionFailed, FileUnreadable
 from fakes.sealed_values import KEY, VALUE, encryption_config, seal
-from rows import rows
 
 RIGHT, WRONG = bytes(range(32)), bytes(32)
 PROVIDERS = ("aescbc", "aesgcm", "secretbox")
@@ -58,16 +57,19 @@ def test_value_that_no_key_opens_closes_no_other(provider: str, read: Read) -> N
     assert told == {**dict.fromkeys(damaged, DecryptionFailed), "unknown": ConfigError}
 
 
-CLOSED = {
-    "in clear": VALUE,
-    "empty": b"",
-    "another provider": seal("aescbc", RIGHT),
-    "kms": b"k8s:enc:kms:v2:key1:\x0a\x01a",
-    "moved from another etcd key, which aesgcm seals along": seal("aesgcm", RIGHT, key=b"/registry/secrets/other/a"),
-}
-
-
-@rows("value", CLOSED)
+@pytest.mark.parametrize(
+    "value",
+    [
+        pytest.param(VALUE, id="in clear"),
+        pytest.param(b"", id="empty"),
+        pytest.param(seal("aescbc", RIGHT), id="another provider"),
+        pytest.param(b"k8s:enc:kms:v2:key1:\x0a\x01a", id="kms"),
+        pytest.param(
+            seal("aesgcm", RIGHT, key=b"/registry/secrets/other/a"),
+            id="moved from another etcd key, which aesgcm seals along",
+        ),
+    ],
+)
 def test_what_has_no_key_here_comes_back_as_it_is(value: bytes, read: Read) -> None:
     assert read(("aesgcm", "key1", RIGHT)).decrypt(KEY, value) == value
 
@@ -104,22 +106,29 @@ def test_name_without_quotes_is_the_text_that_stands_there(name: str, read: Read
     assert read(KEYS.replace("key1", name).encode()).decrypt(KEY, seal("aescbc", RIGHT, name=name)) == VALUE
 
 
-FILES = {
-    "block": KEYS.replace(SECRET, f"|\n          {SECRET[:20]}\n          {SECRET[20:]}\n").encode(),
-    "escaped": KEYS.replace(SECRET, f'"{SECRET}\\r\\n"').encode(),
-    "JSON": AS_JSON.encode(),
-    "JSON with line ends": AS_JSON.replace(SECRET, f"{SECRET[:20]}\\n{SECRET[20:]}\\n").encode(),
-    "JSON saved on Windows": AS_JSON.replace("\n", "\r\n").encode("utf-8-sig"),
-    "YAML saved on Windows": KEYS.replace("\n", "\r\n").encode("utf-8-sig"),
-    "UTF-16": KEYS.encode("utf-16"),
-    "documents": f"# written by a tool\n---\n{KEYS}---\n".encode(),
-    "tab": KEYS.replace("name: ", "name:\t").encode(),
-    "others first": KEYS.replace("  - aescbc", "  - identity: {}\n  - kms: {name: vault}\n  - aescbc").encode(),
-    "merged": f"key: &key {{secret: {SECRET}}}\n{KEYS.replace(f'secret: {SECRET}', '<<: *key')}".encode(),
-}
-
-
-@rows("content", FILES)
+@pytest.mark.parametrize(
+    "content",
+    [
+        pytest.param(
+            KEYS.replace(SECRET, f"|\n          {SECRET[:20]}\n          {SECRET[20:]}\n").encode(), id="block"
+        ),
+        pytest.param(KEYS.replace(SECRET, f'"{SECRET}\\r\\n"').encode(), id="escaped"),
+        pytest.param(AS_JSON.encode(), id="JSON"),
+        pytest.param(AS_JSON.replace(SECRET, f"{SECRET[:20]}\\n{SECRET[20:]}\\n").encode(), id="JSON with line ends"),
+        pytest.param(AS_JSON.replace("\n", "\r\n").encode("utf-8-sig"), id="JSON saved on Windows"),
+        pytest.param(KEYS.replace("\n", "\r\n").encode("utf-8-sig"), id="YAML saved on Windows"),
+        pytest.param(KEYS.encode("utf-16"), id="UTF-16"),
+        pytest.param(f"# written by a tool\n---\n{KEYS}---\n".encode(), id="documents"),
+        pytest.param(KEYS.replace("name: ", "name:\t").encode(), id="tab"),
+        pytest.param(
+            KEYS.replace("  - aescbc", "  - identity: {}\n  - kms: {name: vault}\n  - aescbc").encode(),
+            id="others first",
+        ),
+        pytest.param(
+            f"key: &key {{secret: {SECRET}}}\n{KEYS.replace(f'secret: {SECRET}', '<<: *key')}".encode(), id="merged"
+        ),
+    ],
+)
 def test_file_is_read_as_the_api_server_reads_it(content: bytes, read: Read) -> None:
     assert read(content).decrypt(KEY, seal("aescbc", RIGHT)) == VALUE
 

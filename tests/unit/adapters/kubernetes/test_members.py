@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from websocket import ABNF, WebSocket, WebSocketException
 
+from builders.command_line import CommandLine
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
@@ -29,7 +30,6 @@ from fakes.served_etcd import served
 from fakes.statefulset import SetDocuments
 from fakes.until import until
 from rows import bend, rows
-from scenarios.command_line import CommandLine
 from unit.adapters.etcd.test_diagnosis import tls_server
 
 URL = "http://etcd-0.etcd.shop.svc:2379"

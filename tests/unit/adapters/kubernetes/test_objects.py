@@ -17,7 +17,6 @@ from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.domain.operator.requests import RequestKind
 from etcd_dr.errors import ApiSlow, Cancelled, ResourceMissing
 from fakes.clock import MORNING
-from rows import rows
 
 from .scripted_server import BREAKS, SILENCE, Answer, Heard, ScriptedServer
 
@@ -84,7 +83,7 @@ class Discovery(ScriptedServer):
         return self.answers.get(heard.call.removeprefix("GET "), Answer())
 
 
-@rows("answers", {"at once": AT_ONCE, "one by one": ONE_BY_ONE})
+@pytest.mark.parametrize("answers", [pytest.param(AT_ONCE, id="at once"), pytest.param(ONE_BY_ONE, id="one by one")])
 def test_collections_are_the_same_whichever_way_they_are_told(answers: dict[str, Answer]) -> None:
     """The preferred version first, and without the parts of collections."""
     with Discovery() as server:
@@ -117,13 +116,19 @@ EXPIRED = Answer.of({"kind": "Status", "reason": "Expired", "metadata": {"contin
 
 
 FIRST, NEXT = {"limit": ["500"]}, {"limit": ["500"], "continue": ["c"]}
-LISTS = {
-    "page by page": ([page("a", rest="c"), page("b", rest="c"), page("c")], [FIRST, NEXT, NEXT]),
-    "in one answer once it has expired": ([page("a", "b", rest="c"), EXPIRED, page("b", "c")], [FIRST, NEXT, {}]),
-}
 
 
-@rows("answers, queries", LISTS)
+@pytest.mark.parametrize(
+    ("answers", "queries"),
+    [
+        pytest.param([page("a", rest="c"), page("b", rest="c"), page("c")], [FIRST, NEXT, NEXT], id="page by page"),
+        pytest.param(
+            [page("a", "b", rest="c"), EXPIRED, page("b", "c")],
+            [FIRST, NEXT, {}],
+            id="in one answer once it has expired",
+        ),
+    ],
+)
 def test_long_list_comes_whole_and_no_object_twice(answers: list[Answer], queries: list[object]) -> None:
     with ScriptedServer(*answers) as server:
         names = [each["metadata"]["name"] for each in KubernetesObjects(server.api()).list(WIDGETS, only_metadata=True)]

@@ -11,7 +11,6 @@ from etcd_dr.domain.nodes.owners import raise_if_not_paused, resume_hints
 from etcd_dr.errors import ApiDenied, OwnerActive, ResourceMissing
 from fakes.clock import MORNING
 from fakes.statefulset import Document, SetDocuments
-from rows import rows
 
 
 class Api(dict[str, Any]):
@@ -42,32 +41,80 @@ ARGO, SAID = {ID: "a:apps/StatefulSet:shop/etcd"}, "etcd-dr.io/paused-argo-cd"
 INSTANCE, HELM = {"labels": {"app.kubernetes.io/instance": "a"}}, noted({"meta.helm.sh/release-name": "a"})
 FLUX, DRUID, HYPERSHIFT = "kustomize.toolkit.fluxcd.io", "druid.gardener.cloud", owned("hypershift.openshift.io")
 SUSPENDED = {f"{DRUID}/suspend-etcd-spec-reconcile": ""}
-OWNERS = {
-    "argo syncs": (noted(ARGO), {APP: AUTO}, "argo-cd active"),
-    "argo skips": (noted(ARGO), {APP: {**AUTO, "metadata": noted({"argocd.argoproj.io/skip-reconcile": "true"})}}, "argo-cd paused"),
-    "argo that syncs by hand is none": (noted(ARGO), {APP: {}}, ""),
-    "nor is an id that was copied": (noted({ID: "a:x/Etcd:shop/etcd"}), {APP: AUTO}, ""),
-    "nor the label alone": (INSTANCE, {APP: AUTO}, ""),
-    "but with argo as a writer": ({**INSTANCE, "managedFields": [{"manager": "argocd-controller"}]}, {"v1/applications": {"items": [AUTO]}}, "argo-cd active"),
-    "no right to see": (noted(ARGO), {APP: ApiDenied("")}, "argo-cd unknown"),
-    "a person says it": (noted({**ARGO, SAID: "2026-08-21T03:00:00Z"}), {}, "argo-cd said-paused"),
-    "an old statement is none": (noted({**ARGO, SAID: "2026-08-20T03:30:00Z"}), {}, "argo-cd unknown"),
-    "no statement overrules what is seen": (noted({**ARGO, SAID: "true"}), {APP: AUTO}, "argo-cd active"),
-    "flux applies": (noted({f"{FLUX}/name": "a"}), {}, "flux-kustomization active"),
-    "flux leaves it alone": (noted({f"{FLUX}/name": "a", f"{FLUX}/reconcile": "disabled"}), {}, "flux-kustomization paused"),
-    "flux is suspended": (noted({"helm.toolkit.fluxcd.io/name": "a"}), {"helmreleases/a": {"spec": {"suspend": True}}}, "flux-helmrelease paused"),
-    "helm upgrades": (HELM, helm("deployed", "pending-upgrade"), "helm unknown"),
-    "helm was killed long ago": (HELM, helm("pending-upgrade", "deployed"), ""),
-    "hypershift's pause is over": (HYPERSHIFT, {"planes/a": {"spec": {"pausedUntil": "2026-08-01T00:00:00Z"}}}, "hypershift active"),
-    "its job outlasts the pause": (HYPERSHIFT, {"planes/a": {"spec": {"pausedUntil": "true"}}, "jobs/etcd-recovery": {}}, "hypershift paused, hypershift-job active"),
-    "druid still protects": (owned(DRUID), {"etcds/a": {"metadata": noted(SUSPENDED)}}, "etcd-druid active"),
-    "druid is paused": (owned(DRUID), {"etcds/a": {"metadata": noted({**SUSPENDED, f"{DRUID}/disable-etcd-component-protection": ""})}}, "etcd-druid paused"),
-    "the operator's pod has not ended": (owned("operator.etcd.io"), {"manager": {"spec": {"replicas": 0}, "status": {"replicas": 1}}}, "etcd-operator active"),
-    "any other controller": (owned("example.com"), {}, "controller unknown"),
-}  # fmt: skip
 
 
-@rows("metadata, api, expected", OWNERS)
+@pytest.mark.parametrize(
+    ("metadata", "api", "expected"),
+    [
+        pytest.param(noted(ARGO), {APP: AUTO}, "argo-cd active", id="argo syncs"),
+        pytest.param(
+            noted(ARGO),
+            {APP: {**AUTO, "metadata": noted({"argocd.argoproj.io/skip-reconcile": "true"})}},
+            "argo-cd paused",
+            id="argo skips",
+        ),
+        pytest.param(noted(ARGO), {APP: {}}, "", id="argo that syncs by hand is none"),
+        pytest.param(noted({ID: "a:x/Etcd:shop/etcd"}), {APP: AUTO}, "", id="nor is an id that was copied"),
+        pytest.param(INSTANCE, {APP: AUTO}, "", id="nor the label alone"),
+        pytest.param(
+            {**INSTANCE, "managedFields": [{"manager": "argocd-controller"}]},
+            {"v1/applications": {"items": [AUTO]}},
+            "argo-cd active",
+            id="but with argo as a writer",
+        ),
+        pytest.param(noted(ARGO), {APP: ApiDenied("")}, "argo-cd unknown", id="no right to see"),
+        pytest.param(noted({**ARGO, SAID: "2026-08-21T03:00:00Z"}), {}, "argo-cd said-paused", id="a person says it"),
+        pytest.param(
+            noted({**ARGO, SAID: "2026-08-20T03:30:00Z"}), {}, "argo-cd unknown", id="an old statement is none"
+        ),
+        pytest.param(
+            noted({**ARGO, SAID: "true"}), {APP: AUTO}, "argo-cd active", id="no statement overrules what is seen"
+        ),
+        pytest.param(noted({f"{FLUX}/name": "a"}), {}, "flux-kustomization active", id="flux applies"),
+        pytest.param(
+            noted({f"{FLUX}/name": "a", f"{FLUX}/reconcile": "disabled"}),
+            {},
+            "flux-kustomization paused",
+            id="flux leaves it alone",
+        ),
+        pytest.param(
+            noted({"helm.toolkit.fluxcd.io/name": "a"}),
+            {"helmreleases/a": {"spec": {"suspend": True}}},
+            "flux-helmrelease paused",
+            id="flux is suspended",
+        ),
+        pytest.param(HELM, helm("deployed", "pending-upgrade"), "helm unknown", id="helm upgrades"),
+        pytest.param(HELM, helm("pending-upgrade", "deployed"), "", id="helm was killed long ago"),
+        pytest.param(
+            HYPERSHIFT,
+            {"planes/a": {"spec": {"pausedUntil": "2026-08-01T00:00:00Z"}}},
+            "hypershift active",
+            id="hypershift's pause is over",
+        ),
+        pytest.param(
+            HYPERSHIFT,
+            {"planes/a": {"spec": {"pausedUntil": "true"}}, "jobs/etcd-recovery": {}},
+            "hypershift paused, hypershift-job active",
+            id="its job outlasts the pause",
+        ),
+        pytest.param(
+            owned(DRUID), {"etcds/a": {"metadata": noted(SUSPENDED)}}, "etcd-druid active", id="druid still protects"
+        ),
+        pytest.param(
+            owned(DRUID),
+            {"etcds/a": {"metadata": noted({**SUSPENDED, f"{DRUID}/disable-etcd-component-protection": ""})}},
+            "etcd-druid paused",
+            id="druid is paused",
+        ),
+        pytest.param(
+            owned("operator.etcd.io"),
+            {"manager": {"spec": {"replicas": 0}, "status": {"replicas": 1}}},
+            "etcd-operator active",
+            id="the operator's pod has not ended",
+        ),
+        pytest.param(owned("example.com"), {}, "controller unknown", id="any other controller"),
+    ],
+)
 def test_owner_is_known_and_refused_unless_paused(metadata: Document, api: Document, expected: str) -> None:
     documents = SetDocuments()
     documents.document["metadata"] |= metadata

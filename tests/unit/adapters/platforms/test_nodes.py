@@ -22,7 +22,6 @@ from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 from etcd_dr.errors import NodeFault
 from fakes.clock import FakeClock
 from real.peers.node_of_files import NodeOfFiles
-from rows import rows
 
 HERE = LocalShell("m1", location="here", cancellation=CancellationSwitch())
 
@@ -89,16 +88,22 @@ def test_script_that_may_ignore_its_arguments_is_not_asked(tmp_path: Path) -> No
     assert not (tmp_path / "asked").exists()
 
 
-API_SERVERS = {
-    "address and port": ("kube-apiserver --advertise-address=10.0.0.4 --secure-port=7443", "https://10.0.0.4:7443"),
-    "IPv6 has brackets": ("kube-apiserver --advertise-address fd00::4", "https://[fd00::4]:6443"),
-    "every address is none to dial": ("kube-apiserver --advertise-address=0.0.0.0", "https://[fd00::1]:6443"),
-    "the node's own": ("kube-apiserver", "https://[fd00::1]:6443"),
-    "no API server": ("kube-scheduler", None),
-}
-
-
-@rows("command, url", API_SERVERS)
+@pytest.mark.parametrize(
+    ("command", "url"),
+    [
+        pytest.param(
+            "kube-apiserver --advertise-address=10.0.0.4 --secure-port=7443",
+            "https://10.0.0.4:7443",
+            id="address and port",
+        ),
+        pytest.param("kube-apiserver --advertise-address fd00::4", "https://[fd00::4]:6443", id="IPv6 has brackets"),
+        pytest.param(
+            "kube-apiserver --advertise-address=0.0.0.0", "https://[fd00::1]:6443", id="every address is none to dial"
+        ),
+        pytest.param("kube-apiserver", "https://[fd00::1]:6443", id="the node's own"),
+        pytest.param("kube-scheduler", None, id="no API server"),
+    ],
+)
 def test_api_server_is_reached_as_its_manifest_says(tmp_path: Path, command: str, url: str | None) -> None:
     files, name = NodeOfFiles(tmp_path), command.partition(" ")[0]
     files.put_manifest(f"{name}.yaml", command.split(), pod=name)

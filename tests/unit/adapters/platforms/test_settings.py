@@ -17,7 +17,6 @@ from etcd_dr.adapters.etcd_settings import (
     wrapper_problem,
 )
 from etcd_dr.domain.nodes.etcd import parse_flags
-from rows import rows
 
 
 def test_flags_are_read_as_gos_package_reads_them() -> None:
@@ -55,17 +54,17 @@ def test_joining_changes_a_setting_where_it_was_made() -> None:
     assert how.environment == {"ETCD_INITIAL_CLUSTER_STATE": "existing"}
 
 
-FIRST_STARTS = {
-    "a URL": (["--discovery=http://d/1"], [], ["--discovery="]),
-    "DNS": (["--discovery-srv", "example.com"], [], ["--discovery-srv="]),
-    "a variable": ([], ["ETCD_DISCOVERY"], []),
-    "two of them": ([], ["ETCD_DISCOVERY_ENDPOINTS", "ETCD_DISCOVERY_TOKEN"], []),
-    "a proxy": (["--proxy=on"], [], ["--proxy=off"]),
-    "all is off already": (["--proxy=off", "--discovery="], [], []),
-}
-
-
-@rows("arguments, variables, added", FIRST_STARTS)
+@pytest.mark.parametrize(
+    ("arguments", "variables", "added"),
+    [
+        pytest.param(["--discovery=http://d/1"], [], ["--discovery="], id="a URL"),
+        pytest.param(["--discovery-srv", "example.com"], [], ["--discovery-srv="], id="DNS"),
+        pytest.param([], ["ETCD_DISCOVERY"], [], id="a variable"),
+        pytest.param([], ["ETCD_DISCOVERY_ENDPOINTS", "ETCD_DISCOVERY_TOKEN"], [], id="two of them"),
+        pytest.param(["--proxy=on"], [], ["--proxy=off"], id="a proxy"),
+        pytest.param(["--proxy=off", "--discovery="], [], [], id="all is off already"),
+    ],
+)
 def test_joining_ends_what_was_for_the_first_start(
     arguments: list[str], variables: list[str], added: list[str]
 ) -> None:
@@ -209,30 +208,31 @@ def test_script_that_may_keep_settings_from_etcd(script: str, hides: bool) -> No
     assert bool(wrapper_problem("/usr/local/bin/etcd", script.encode())) is hides
 
 
-SPELLINGS = {
-    "TLS stands in two sections": (
-        "client-transport-security: {cert-file: /c, client-cert-auth: true}\npeer-transport-security: {cert-file: /p}",
-        {"cert-file": "/c", "client-cert-auth": "true", "peer-cert-file": "/p"},
-    ),
-    "lists are written with commas": ("log-outputs: [stderr, /log]", {"log-outputs": "stderr,/log"}),
-    "what is empty or another's is none": ("wal-dir:\nother-section: {name: x}", {}),
-    "false": ("force-new-cluster: false", {"force-new-cluster": "false"}),
-    **{
-        word: (f"force-new-cluster: {word}", {"force-new-cluster": "true"})
-        for word in ("true", "True", "yes", "on", "y", "Y")
-    },
-    "a tab": ("name:\ta", {"name": "a"}),
-    "capitals": ("NAME: a", {"name": "a"}),
-    "a second document": ("name: a\n---\nname: b", {"name": "a"}),
-    "a comment": ("---\nname: a  # mine", {"name": "a"}),
-    "a byte order mark, and quotes": ("\ufeffname: 'y'", {"name": "y"}),
-    "a time": ("name: 12:30:45", {"name": "12:30:45"}),
-    "a date": ("name: 2026-12-21", {"name": "2026-12-21"}),
-    "a carriage return": ("name: a\r\n", {"name": "a"}),
-}
-
-
-@rows("text, settings", SPELLINGS)
+@pytest.mark.parametrize(
+    ("text", "settings"),
+    [
+        pytest.param(
+            "client-transport-security: {cert-file: /c, client-cert-auth: true}\npeer-transport-security: {cert-file: /p}",
+            {"cert-file": "/c", "client-cert-auth": "true", "peer-cert-file": "/p"},
+            id="TLS stands in two sections",
+        ),
+        pytest.param("log-outputs: [stderr, /log]", {"log-outputs": "stderr,/log"}, id="lists are written with commas"),
+        pytest.param("wal-dir:\nother-section: {name: x}", {}, id="what is empty or another's is none"),
+        pytest.param("force-new-cluster: false", {"force-new-cluster": "false"}, id="false"),
+        *[
+            pytest.param(f"force-new-cluster: {word}", {"force-new-cluster": "true"}, id=word)
+            for word in ("true", "True", "yes", "on", "y", "Y")
+        ],
+        pytest.param("name:\ta", {"name": "a"}, id="a tab"),
+        pytest.param("NAME: a", {"name": "a"}, id="capitals"),
+        pytest.param("name: a\n---\nname: b", {"name": "a"}, id="a second document"),
+        pytest.param("---\nname: a  # mine", {"name": "a"}, id="a comment"),
+        pytest.param("\ufeffname: 'y'", {"name": "y"}, id="a byte order mark, and quotes"),
+        pytest.param("name: 12:30:45", {"name": "12:30:45"}, id="a time"),
+        pytest.param("name: 2026-12-21", {"name": "2026-12-21"}, id="a date"),
+        pytest.param("name: a\r\n", {"name": "a"}, id="a carriage return"),
+    ],
+)
 def test_config_file_is_read_as_etcd_3_5_reads_it_under_the_names_of_flags(text: str, settings: dict[str, str]) -> None:
     """Whatever is taken for no YAML hides where the data is, or a flag that throws the other members out."""
     assert EtcdConfigFile.parse("/e", text.encode()).settings == settings

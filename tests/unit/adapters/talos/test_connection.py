@@ -27,7 +27,6 @@ from etcd_dr.errors import TlsRefused
 from fakes.clock import FakeClock
 from fakes.loopback import listening, server_tls
 from real.peers.talos.pki import Authority
-from rows import rows
 
 REFUSAL_TAKES_SECONDS = 0.5  # longer than any look at a connection that is content, and far from what is waited for
 
@@ -48,14 +47,6 @@ def refuse_slowly(context: ssl.SSLContext, is_over: threading.Event, connection:
 
 
 TRUSTED = Authority.of_ten_years()
-REFUSED = {
-    "another authority signed it": (Authority.of_ten_years(), None, "client-authority"),
-    "not valid yet, for which TLS has no alert of its own": (
-        TRUSTED,
-        datetime.now(UTC) + timedelta(days=1),
-        "client-certificate",
-    ),
-}
 
 
 @pytest.fixture
@@ -68,7 +59,18 @@ def port(tmp_path: Path) -> Iterator[int]:
     is_over.set()
 
 
-@rows("signer, valid_from, reason", REFUSED)
+@pytest.mark.parametrize(
+    ("signer", "valid_from", "reason"),
+    [
+        pytest.param(Authority.of_ten_years(), None, "client-authority", id="another authority signed it"),
+        pytest.param(
+            TRUSTED,
+            datetime.now(UTC) + timedelta(days=1),
+            "client-certificate",
+            id="not valid yet, for which TLS has no alert of its own",
+        ),
+    ],
+)
 def test_refusal_is_waited_for(port: int, signer: Authority, valid_from: datetime | None, reason: str) -> None:
     """It is told as that, and not as a node that cannot be reached: gRPC knew only that its connection ended."""
     own = signer.issue("", organizations=["os:reader"], valid_from=valid_from)

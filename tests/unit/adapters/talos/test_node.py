@@ -15,7 +15,6 @@ from etcd_dr.adapters.talos.node import GrpclibTalosNode, extract_kubeconfig, pa
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
 from etcd_dr.errors import EtcdError
 from fakes.backup_files import tarred
-from rows import rows
 
 SAID = "1 error occurred:\n\t* context deadline exceeded\n\n"
 LINE = "1 error occurred: * context deadline exceeded"
@@ -85,26 +84,29 @@ EARLIER = ON_A_MACHINE.replace("{word}", "earlier").replace("12:00:02", "03:00:0
 OF_OTHERS = (
     "2026/08/20 12:00:09.000000 machined OK [/machine.MachineService/{}] 1ms unary Success (:authority=localhost)"
 )
-READINGS = {
-    "the first time in the line has microseconds": ([ON_A_MACHINE], 0, (2.5, 0)),
-    "in a container, too": ([IN_A_CONTAINER], 0, (2.5, 0)),
-    "and in the log of apid": ([OF_APID], 0, (2.5, 0)),
-    "half of the time that the question took is the uncertainty": ([ON_A_MACHINE], 4, (0.5, 2)),
-    "a time that was cut off lies anywhere in its second": ([OLD_IN_A_CONTAINER], 0, (2.5, 0.5)),
-    "earlier looks and calls of others do not count": (
-        [EARLIER, ON_A_MACHINE, OF_OTHERS.format("Memory")],
-        0,
-        (2.5, 0),
-    ),
-    "no line": ([], 0, None),
-    "no time": ([OLD], 0, None),
-    "another caller's": ([ON_A_MACHINE.replace("{word}", "theirs")], 0, None),
-    "no such day": ([ON_A_MACHINE.replace("2026/08/20", "2026/13/45")], 0, None),
-    "without what was sent": ([OF_OTHERS.format("Version")], 0, None),
-}
 
 
-@rows("lines, took, told", READINGS)
+@pytest.mark.parametrize(
+    ("lines", "took", "told"),
+    [
+        pytest.param([ON_A_MACHINE], 0, (2.5, 0), id="the first time in the line has microseconds"),
+        pytest.param([IN_A_CONTAINER], 0, (2.5, 0), id="in a container, too"),
+        pytest.param([OF_APID], 0, (2.5, 0), id="and in the log of apid"),
+        pytest.param([ON_A_MACHINE], 4, (0.5, 2), id="half of the time that the question took is the uncertainty"),
+        pytest.param([OLD_IN_A_CONTAINER], 0, (2.5, 0.5), id="a time that was cut off lies anywhere in its second"),
+        pytest.param(
+            [EARLIER, ON_A_MACHINE, OF_OTHERS.format("Memory")],
+            0,
+            (2.5, 0),
+            id="earlier looks and calls of others do not count",
+        ),
+        pytest.param([], 0, None, id="no line"),
+        pytest.param([OLD], 0, None, id="no time"),
+        pytest.param([ON_A_MACHINE.replace("{word}", "theirs")], 0, None, id="another caller's"),
+        pytest.param([ON_A_MACHINE.replace("2026/08/20", "2026/13/45")], 0, None, id="no such day"),
+        pytest.param([OF_OTHERS.format("Version")], 0, None, id="without what was sent"),
+    ],
+)
 def test_clock_is_read_from_our_own_call(lines: list[str], took: float, told: tuple[float, float] | None) -> None:
     """`told` is its offset and the resolution. Nothing is guessed, and no more is certain than lies beyond that."""
     reading = parse_clock_reading(

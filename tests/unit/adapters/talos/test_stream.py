@@ -33,7 +33,6 @@ from fakes.clock import FakeClock
 from fakes.loopback import server_tls
 from fakes.until import until
 from real.peers.talos.pki import Authority
-from rows import rows
 
 SILENCE = None
 STALL_SECONDS = 20.0
@@ -166,22 +165,26 @@ def test_slow_consumer_is_no_stall_and_holds_the_node_back(
     assert sent_meanwhile < 16 << 20
 
 
-BREAKS = {
-    "a silence, for which Talos would wait for ever": (
-        [bytes(3000), SILENCE],
-        MemberTimeout,
-        {"reason": "stalled", "received_bytes": 3000},
-    ),
-    "a failure after data": ([bytes(3000), GRPCError(Status.UNKNOWN, "failed reading")], StreamBroken, {}),
-    "a refusal before data": (
-        [GRPCError(Status.PERMISSION_DENIED, "not authorized")],
-        AccessDenied,
-        {"needed_role": "os:etcd:backup", "own_roles": "os:reader"},
-    ),
-}
-
-
-@rows("script, kind, context", BREAKS)
+@pytest.mark.parametrize(
+    ("script", "kind", "context"),
+    [
+        pytest.param(
+            [bytes(3000), SILENCE],
+            MemberTimeout,
+            {"reason": "stalled", "received_bytes": 3000},
+            id="a silence, for which Talos would wait for ever",
+        ),
+        pytest.param(
+            [bytes(3000), GRPCError(Status.UNKNOWN, "failed reading")], StreamBroken, {}, id="a failure after data"
+        ),
+        pytest.param(
+            [GRPCError(Status.PERMISSION_DENIED, "not authorized")],
+            AccessDenied,
+            {"needed_role": "os:etcd:backup", "own_roles": "os:reader"},
+            id="a refusal before data",
+        ),
+    ],
+)
 def test_break_is_told_after_what_came_before_it(
     node: ScriptedNode,
     connection: NodeConnection,

@@ -20,7 +20,6 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import RevisionAmbiguous, UsageError
 from fakes.catalog import catalog_of, snapshot, trusting_catalog
 from fakes.change_log import compared
-from rows import rows
 
 NOON = datetime(2026, 8, 20, 12, tzinfo=UTC)
 
@@ -55,29 +54,33 @@ QUIET += [segment(FIRST, *each) for each in ((101, 110, 600, 610), (111, 110, 61
 RESTORED = taken(60, 160, cluster_id="1111111111111111")
 
 # Segments, snapshots, a second or a revision; the revisions of the snapshot that is built on and of the last segment.
-MOMENTS = {
-    "the newest snapshot before it, so that the fewest changes are read": (SEGMENTS, BOTH, "95 s", (160, 200)),
-    "one that was only begun by then may hold what came later": (SEGMENTS, BOTH, "59 s", (100, 160)),
-    "a revision": (SEGMENTS, BOTH, "165", (160, 170)),
-    "the recording begins a little before the first snapshot": (LONG, [FIRST], "300 s", (100, 700)),
-    "a time that a snapshot refutes": (SEGMENTS, REFUTED, "30 s", None),
-    "a revision that a snapshot refutes": (SEGMENTS, REFUTED, "130", None),
-    "what follows the refuting snapshot": (SEGMENTS, REFUTED, "190", (160, 190)),
-    "a refutation of another recording": (SEGMENTS, [FIRST, ELSEWHERE], "130", (100, 130)),
-    "a refutation of what came after its end": (SEGMENTS[:3], [FIRST, LATER], "130", (100, 130)),
-    "behind a missing segment": (HOLE, BOTH, "45 s", None),
-    "before the clock was ahead": (AHEAD, BOTH, "25 s", (100, 130)),
-    "a time that the wrong clock had claimed": (AHEAD, BOTH, "270 s", (160, 460)),
-    "a revision needs no clock": (AHEAD, BOTH, "138", (100, 140)),
-    "a recording that began with a wrong clock has no times": (BEGAN_AHEAD, BOTH, "270 s", (160, 460)),
-    "a snapshot of another history carries no changes": (SEGMENTS, [FIRST, RESTORED], "95 s", (100, 200)),
-    "nor does one that nobody vouches for": (SEGMENTS, trusting_catalog(FIRST).snapshots, "50 s", None),
-    "a quiet beginning has nothing to read": (QUIET, [FIRST], "30 s", (100, None)),
-    "quiet hours are known": (QUIET, [FIRST], "800 s", (100, 110)),
-}
+MOMENTS = [
+    pytest.param(
+        SEGMENTS, BOTH, "95 s", (160, 200), id="the newest snapshot before it, so that the fewest changes are read"
+    ),
+    pytest.param(SEGMENTS, BOTH, "59 s", (100, 160), id="one that was only begun by then may hold what came later"),
+    pytest.param(SEGMENTS, BOTH, "165", (160, 170), id="a revision"),
+    pytest.param(LONG, [FIRST], "300 s", (100, 700), id="the recording begins a little before the first snapshot"),
+    pytest.param(SEGMENTS, REFUTED, "30 s", None, id="a time that a snapshot refutes"),
+    pytest.param(SEGMENTS, REFUTED, "130", None, id="a revision that a snapshot refutes"),
+    pytest.param(SEGMENTS, REFUTED, "190", (160, 190), id="what follows the refuting snapshot"),
+    pytest.param(SEGMENTS, [FIRST, ELSEWHERE], "130", (100, 130), id="a refutation of another recording"),
+    pytest.param(SEGMENTS[:3], [FIRST, LATER], "130", (100, 130), id="a refutation of what came after its end"),
+    pytest.param(HOLE, BOTH, "45 s", None, id="behind a missing segment"),
+    pytest.param(AHEAD, BOTH, "25 s", (100, 130), id="before the clock was ahead"),
+    pytest.param(AHEAD, BOTH, "270 s", (160, 460), id="a time that the wrong clock had claimed"),
+    pytest.param(AHEAD, BOTH, "138", (100, 140), id="a revision needs no clock"),
+    pytest.param(BEGAN_AHEAD, BOTH, "270 s", (160, 460), id="a recording that began with a wrong clock has no times"),
+    pytest.param(
+        SEGMENTS, [FIRST, RESTORED], "95 s", (100, 200), id="a snapshot of another history carries no changes"
+    ),
+    pytest.param(SEGMENTS, trusting_catalog(FIRST).snapshots, "50 s", None, id="nor does one that nobody vouches for"),
+    pytest.param(QUIET, [FIRST], "30 s", (100, None), id="a quiet beginning has nothing to read"),
+    pytest.param(QUIET, [FIRST], "800 s", (100, 110), id="quiet hours are known"),
+]
 
 
-@rows("segments, snapshots, asked, revisions", MOMENTS)
+@pytest.mark.parametrize(("segments", "snapshots", "asked", "revisions"), MOMENTS)
 def test_moment_is_built_on(segments: list[Segment], snapshots: list[Snapshot], asked: str, revisions: object) -> None:
     log, number = ChangeLog.of(segments), int(asked.split(maxsplit=1)[0])
 
@@ -90,17 +93,19 @@ def test_moment_is_built_on(segments: list[Segment], snapshots: list[Snapshot], 
 
 SET_RIGHT = [segment(FIRST, 101, 160, 0, 9000), segment(SECOND, 161, 170, 60, 70)]
 # Segments, snapshots; the seconds and the revisions of each covered time.
-COVERED = {
-    "from the first snapshot on": (LONG, [FIRST], [(0, 600, 101, 700)]),
-    "what a snapshot refutes is a gap": (SEGMENTS, REFUTED, [(60, 100, 161, 200)]),
-    "a missing segment is one until the next snapshot": (HOLE, BOTH, [(0, 30, 101, 130), (60, 100, 161, 200)]),
-    "a clock that was ahead does not lengthen the log": (SET_RIGHT, BOTH, [(0, 70, 101, 170)]),
-    "nothing was written yet": (QUIET[:2], [FIRST], [(0, 120, 101, 100)]),
-    "a later segment begins at the revision of the quiet marks": (QUIET, [FIRST], [(0, 910, 101, 120)]),
-}
+COVERED = [
+    pytest.param(LONG, [FIRST], [(0, 600, 101, 700)], id="from the first snapshot on"),
+    pytest.param(SEGMENTS, REFUTED, [(60, 100, 161, 200)], id="what a snapshot refutes is a gap"),
+    pytest.param(
+        HOLE, BOTH, [(0, 30, 101, 130), (60, 100, 161, 200)], id="a missing segment is one until the next snapshot"
+    ),
+    pytest.param(SET_RIGHT, BOTH, [(0, 70, 101, 170)], id="a clock that was ahead does not lengthen the log"),
+    pytest.param(QUIET[:2], [FIRST], [(0, 120, 101, 100)], id="nothing was written yet"),
+    pytest.param(QUIET, [FIRST], [(0, 910, 101, 120)], id="a later segment begins at the revision of the quiet marks"),
+]
 
 
-@rows("segments, snapshots, covered", COVERED)
+@pytest.mark.parametrize(("segments", "snapshots", "covered"), COVERED)
 def test_log_covers(segments: list[Segment], snapshots: list[Snapshot], covered: list[tuple[int, ...]]) -> None:
     told = [
         (c.since, c.until, c.first_revision, c.last_revision)
@@ -212,15 +217,19 @@ def chosen(selector: AtTime | AtRevision | Latest, *, now: int = 4800) -> Restor
 
 
 # What is asked for, the second on this machine's clock, whether it is had exactly, and a pattern for the note.
-CHOSEN = {
-    "a gap names the moments around it": (AtTime(at(1800)), 4800, False, "12:10:00Z.*20 min earlier\n.*T13:00:00Z"),
-    "a recovery skipped the revision": (AtRevision(5000), 4800, False, "skipped by a revision bump.*\n.*1000200"),
-    "this machine's clock is behind": (AtTime(at(3900)), 600, True, "1 h ahead of this machine's clock"),
-    "the last seconds are no gap": (AtTime(at(4204)), 4204, False, "not reached the store yet"),
-}
+CHOSEN = [
+    pytest.param(
+        AtTime(at(1800)), 4800, False, "12:10:00Z.*20 min earlier\n.*T13:00:00Z", id="a gap names the moments around it"
+    ),
+    pytest.param(
+        AtRevision(5000), 4800, False, "skipped by a revision bump.*\n.*1000200", id="a recovery skipped the revision"
+    ),
+    pytest.param(AtTime(at(3900)), 600, True, "1 h ahead of this machine's clock", id="this machine's clock is behind"),
+    pytest.param(AtTime(at(4204)), 4204, False, "not reached the store yet", id="the last seconds are no gap"),
+]
 
 
-@rows("asked, now, is_exact, note", CHOSEN)
+@pytest.mark.parametrize(("asked", "now", "is_exact", "note"), CHOSEN)
 def test_person_is_told_what_was_taken(asked: AtTime | AtRevision, now: int, is_exact: bool, note: str) -> None:
     selection = chosen(asked, now=now)
 

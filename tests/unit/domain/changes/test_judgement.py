@@ -10,6 +10,8 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any
 
+import pytest
+
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment
 from etcd_dr.domain.changes.findings import evaluate_change_log
 from etcd_dr.domain.changes.recording import (
@@ -36,7 +38,6 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, moment, snapshot
 from fakes.change_log import RECORDS, changes_known, compared, segment
-from rows import rows
 
 SECOND, MINUTE, HOUR, DAY = timedelta(seconds=1), timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 THREE, FOUR = snapshot("2026-08-20 03:00", minutes=1), snapshot("2026-08-20 04:00", minutes=1)
@@ -61,16 +62,23 @@ def known(now: str, segments: list[Segment] = HALF_AN_HOUR, *later: Snapshot, **
     return changes_known(ChangeLog.of(segments), THREE, *later, now=at(now), **more)
 
 
-COVERED = {
-    "changes without a snapshot are of no use": (HALF_AN_HOUR, [], ""),
-    "behind a snapshot": (HALF_AN_HOUR, [THREE], "03:00-03:30"),
-    "a second recording in time": ([*HALF_AN_HOUR, segment(MIDDLE, until=at("04:10"))], [THREE, MIDDLE], "03:00-04:10"),
-    "a second recording too late": (WITH_A_GAP, [THREE, FOUR], "03:00-03:30 04:00-04:10"),
-    "not what a snapshot disagrees with": (HOURLY, [THREE, FOUR, DISAGREES], "03:00-04:00 05:00-05:30"),
-}
-
-
-@rows("segments, snapshots, times", COVERED)
+@pytest.mark.parametrize(
+    ("segments", "snapshots", "times"),
+    [
+        pytest.param(HALF_AN_HOUR, [], "", id="changes without a snapshot are of no use"),
+        pytest.param(HALF_AN_HOUR, [THREE], "03:00-03:30", id="behind a snapshot"),
+        pytest.param(
+            [*HALF_AN_HOUR, segment(MIDDLE, until=at("04:10"))],
+            [THREE, MIDDLE],
+            "03:00-04:10",
+            id="a second recording in time",
+        ),
+        pytest.param(WITH_A_GAP, [THREE, FOUR], "03:00-03:30 04:00-04:10", id="a second recording too late"),
+        pytest.param(
+            HOURLY, [THREE, FOUR, DISAGREES], "03:00-04:00 05:00-05:30", id="not what a snapshot disagrees with"
+        ),
+    ],
+)
 def test_covered_is_what_a_snapshot_carries(segments: list[Segment], snapshots: list[Snapshot], times: str) -> None:
     covered = current_recovery_windows(ChangeLog.of(segments), catalog_of(*snapshots).snapshots)
 
@@ -78,27 +86,40 @@ def test_covered_is_what_a_snapshot_carries(segments: list[Segment], snapshots: 
 
 
 AWAY = recorder("03:30", failure=Failure("store.unreachable", "connection refused"))
-SAID = {
-    "an idle cluster is no delay": (known("03:32"), ""),
-    "the end is older than some intervals": (known("03:40"), "warning behind"),
-    "not where intervals are long": (known("03:40", terms=replace(RECORDS, interval=2 * MINUTE)), ""),
-    "a log that was turned off is no fault": (known("03:40", terms=RecordingSettings()), "info stopped"),
-    "a log that ends in the future would keep alerts away": (known("03:20"), "warning behind"),
-    "it cannot be listed": (
-        replace(known("05:00"), listing_failure=Failure("store.error", "too many")),
-        "warning behind",
-    ),
-    "the recording has not begun yet": (known("03:02", []), ""),
-    "the recording never began": (known("03:10", []), "warning stopped"),
-    "whoever records knows more than the last listing": (known("03:42:05", recording=recorder("03:42")), ""),
-    "a moment without the store is not worth a word": (known("03:30:20", recording=AWAY), ""),
-    "a minute is": (known("03:31", recording=AWAY), "warning behind"),
-    "a snapshot disagrees": (known("05:30", HOURLY, FOUR, DISAGREES), "info gap, warning disagrees"),
-    "an old gap is not told": (known("22 04:10", [*HALF_AN_HOUR, segment(FOUR, until=at("22 04:10"))], FOUR), ""),
-}
 
 
-@rows("changes, said", SAID)
+@pytest.mark.parametrize(
+    ("changes", "said"),
+    [
+        pytest.param(known("03:32"), "", id="an idle cluster is no delay"),
+        pytest.param(known("03:40"), "warning behind", id="the end is older than some intervals"),
+        pytest.param(
+            known("03:40", terms=replace(RECORDS, interval=2 * MINUTE)), "", id="not where intervals are long"
+        ),
+        pytest.param(
+            known("03:40", terms=RecordingSettings()), "info stopped", id="a log that was turned off is no fault"
+        ),
+        pytest.param(known("03:20"), "warning behind", id="a log that ends in the future would keep alerts away"),
+        pytest.param(
+            replace(known("05:00"), listing_failure=Failure("store.error", "too many")),
+            "warning behind",
+            id="it cannot be listed",
+        ),
+        pytest.param(known("03:02", []), "", id="the recording has not begun yet"),
+        pytest.param(known("03:10", []), "warning stopped", id="the recording never began"),
+        pytest.param(
+            known("03:42:05", recording=recorder("03:42")), "", id="whoever records knows more than the last listing"
+        ),
+        pytest.param(known("03:30:20", recording=AWAY), "", id="a moment without the store is not worth a word"),
+        pytest.param(known("03:31", recording=AWAY), "warning behind", id="a minute is"),
+        pytest.param(known("05:30", HOURLY, FOUR, DISAGREES), "info gap, warning disagrees", id="a snapshot disagrees"),
+        pytest.param(
+            known("22 04:10", [*HALF_AN_HOUR, segment(FOUR, until=at("22 04:10"))], FOUR),
+            "",
+            id="an old gap is not told",
+        ),
+    ],
+)
 def test_log_is_judged(changes: ChangeLogStatus, said: str) -> None:
     findings = evaluate_change_log(changes, newest_verified_at=THREE.taken_at)
 

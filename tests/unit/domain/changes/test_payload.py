@@ -13,7 +13,6 @@ from etcd_dr.domain.changes.comparison import POSITION_COLUMN, RECORD_COLUMN, Fi
 from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload, revision_key
 from etcd_dr.domain.protobuf import MalformedProtobuf, encode_field
 from fakes.objects import message
-from rows import rows
 
 SALT = 103
 EVENTS = st.tuples(st.booleans(), st.binary(min_size=1, max_size=300), st.binary(max_size=300))
@@ -61,16 +60,18 @@ def test_empty_events_are_refused_before_they_cost_memory(monkeypatch: pytest.Mo
 
 
 ONE_EVENT = message(_11=message(_2=message(_1="k")))
-ENDLESS = {
-    "an event of 2^64 bytes": b"\x5a" + b"\xff" * 9 + b"\x01",
-    "an event without a length": b"\x5a",
-    "one event of two": message(_102=2) + ONE_EVENT,
-    "a revision within another": message(_102=2) + ONE_EVENT + message(_102=2) + ONE_EVENT * 2,
-    "one event of 2^63": message(_102=1 << 63) + ONE_EVENT,
-}
 
 
-@rows("payload", ENDLESS)
+@pytest.mark.parametrize(
+    "payload",
+    [
+        pytest.param(b"\x5a" + b"\xff" * 9 + b"\x01", id="an event of 2^64 bytes"),
+        pytest.param(b"\x5a", id="an event without a length"),
+        pytest.param(message(_102=2) + ONE_EVENT, id="one event of two"),
+        pytest.param(message(_102=2) + ONE_EVENT + message(_102=2) + ONE_EVENT * 2, id="a revision within another"),
+        pytest.param(message(_102=1 << 63) + ONE_EVENT, id="one event of 2^63"),
+    ],
+)
 def test_what_does_not_end_is_refused(payload: bytes) -> None:
     with pytest.raises(MalformedProtobuf):
         parse_payload(payload, 1)

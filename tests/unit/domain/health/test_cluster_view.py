@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.health.report import member_rows
 from etcd_dr.domain.members.cluster_view import ClusterView
@@ -11,7 +13,6 @@ from etcd_dr.domain.members.observation import EndpointObservation, MemberMetric
 from etcd_dr.domain.members.urls import same_host_port
 from fakes.health_round import observed
 from fakes.observations import CLUSTER_ID, REFUSED, all_list, endpoint_of, healthy, member_id, row
-from rows import rows
 
 M1, M2, M3 = map(endpoint_of, ("m1", "m2", "m3"))
 
@@ -94,18 +95,21 @@ def at(host: str) -> Member:
 JOINING = replace(at("10.0.0.3"), name="", client_urls=(), is_learner=True)
 """A Talos node that joins is such a member until its etcd runs."""
 
-NAMES = {
-    "a name of its address": (asked("https://etcd-3.example:2379", "10.0.0.3"), at("10.0.0.3")),
-    "a name of its Talos node": (asked("talos://etcd-3.example:50000", "fd00::3", "10.0.0.3"), at("10.0.0.3")),
-    "its own name": (asked("https://m3.lan:2379"), at("10.0.0.3")),
-    "the host name of its Talos node": (asked("talos://m3:50000"), at("10.0.0.3")),
-    "another spelling of IPv6": (asked("talos://[fd00:0:0::3]:50000", "fd00::3"), at("[fd00::3]")),
-    "never started, by its peer address": (asked("https://10.0.0.3:2379"), JOINING),
-    "never started, by its Talos node": (asked("talos://10.0.0.3:50000"), JOINING),
-}
 
-
-@rows("silent, member", NAMES)
+@pytest.mark.parametrize(
+    ("silent", "member"),
+    [
+        pytest.param(asked("https://etcd-3.example:2379", "10.0.0.3"), at("10.0.0.3"), id="a name of its address"),
+        pytest.param(
+            asked("talos://etcd-3.example:50000", "fd00::3", "10.0.0.3"), at("10.0.0.3"), id="a name of its Talos node"
+        ),
+        pytest.param(asked("https://m3.lan:2379"), at("10.0.0.3"), id="its own name"),
+        pytest.param(asked("talos://m3:50000"), at("10.0.0.3"), id="the host name of its Talos node"),
+        pytest.param(asked("talos://[fd00:0:0::3]:50000", "fd00::3"), at("[fd00::3]"), id="another spelling of IPv6"),
+        pytest.param(asked("https://10.0.0.3:2379"), JOINING, id="never started, by its peer address"),
+        pytest.param(asked("talos://10.0.0.3:50000"), JOINING, id="never started, by its Talos node"),
+    ],
+)
 def test_member_that_is_down_is_one_row_by_any_name(silent: EndpointObservation, member: Member) -> None:
     assert silent_rows(silent, listed=(member,)) == [(member.name or "103", silent.endpoint)]
 
@@ -130,17 +134,19 @@ def test_silent_endpoint_of_a_member_that_answers_elsewhere_is_still_shown() -> 
     assert silent_rows(other, listed=()) == [(other.endpoint, other.endpoint)]
 
 
-PLACES = {
-    "scheme and case do not count": ("http://A.example:2379", "https://a.example:2379/", True),
-    "the port does": ("https://a.example:2379", "https://a.example:2380", False),
-    "no port": ("https://a.example:99999999", "https://a.example:2379", False),
-    "no URL": ("[", "https://a.example:2379", False),
-    "a Talos node is the place of its member": ("talos://10.0.0.2:50000", "https://10.0.0.2:2379", True),
-    "by IPv6, too": ("talos://[2001:db8::2]", "https://[2001:db8::2]:2379", True),
-    "and of no other": ("talos://10.0.0.2:50000", "https://10.0.0.3:2379", False),
-}
-
-
-@rows("one, other, is_same", PLACES)
+@pytest.mark.parametrize(
+    ("one", "other", "is_same"),
+    [
+        pytest.param("http://A.example:2379", "https://a.example:2379/", True, id="scheme and case do not count"),
+        pytest.param("https://a.example:2379", "https://a.example:2380", False, id="the port does"),
+        pytest.param("https://a.example:99999999", "https://a.example:2379", False, id="no port"),
+        pytest.param("[", "https://a.example:2379", False, id="no URL"),
+        pytest.param(
+            "talos://10.0.0.2:50000", "https://10.0.0.2:2379", True, id="a Talos node is the place of its member"
+        ),
+        pytest.param("talos://[2001:db8::2]", "https://[2001:db8::2]:2379", True, id="by IPv6, too"),
+        pytest.param("talos://10.0.0.2:50000", "https://10.0.0.3:2379", False, id="and of no other"),
+    ],
+)
 def test_same_place(one: str, other: str, is_same: bool) -> None:
     assert same_host_port(one, other) is is_same

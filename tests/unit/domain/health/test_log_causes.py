@@ -19,7 +19,6 @@ from etcd_dr.domain.health.log_causes import (
     format_log_excerpt,
 )
 from etcd_dr.hints import ShellCommand, fill_hint, hint, hint_commands
-from rows import rows
 
 
 def codes(log: Sequence[str], **read: Any) -> list[str]:
@@ -41,62 +40,104 @@ FAULT = ["panic: runtime error: invalid memory address or nil pointer dereferenc
 RESTARTS = '"msg":"restarting local member","cluster-id":"{0}","local-member-id":"{0}","commit-index":0'.format
 APPLIES = '{"msg":"apply request took too long","took":"3s",'
 
-LOGS = {
-    "a start that came to serve went past it": ([DENIED, SERVES], "", ""),
-    "what it says after that is another matter": ([SERVES, DENIED], "permission", "cause"),
-    "a variable is unknown": (
-        ['"msg":"unrecognized environment variable","environment-variable":"ETCD_PORT=1"'],
-        "",
-        "",
-    ),
-    "no route is known": (
-        ['"msg":"failed to detect default host","error":"open /proc/net/route: no such file or directory"'],
-        "",
-        "",
-    ),
-    "free pages": (["panic: freepages: failed to get all reachable pages (page 91)"], "database_damaged", "damage"),
-    "a page": (
-        ["panic: assertion failed: Page expected to be: 3, but self identifies as 0"],
-        "database_damaged",
-        "damage",
-    ),
-    "a checksum": (["failed to read WAL, cannot be repaired: wal: crc mismatch"], "wal_damaged", "damage"),
-    "lost entries": (
-        ["tocommit(107) is out of range [lastIndex(101)]. Was the raft log corrupted"],
-        "wal_damaged",
-        "damage",
-    ),
-    "a lost database": (["failed to recover v3 backend from snapshot: failed to find"], "snapshot_missing", "damage"),
-    "removal is its own clue": (["the member has been permanently removed from the cluster"], "removed", "removal"),
-    "a WAL that needs room is not damaged": ([f'{NO_WAL}"{FULL}"'], "disk_full", "cause"),
-    "nor on 3.4": ([f"etcdserver: read wal error ({FULL}) and cannot be repaired"], "disk_full", "cause"),
-    "nor one that may not be read": ([f'"msg":"failed to open WAL",{DENIED}'], "permission", "cause"),
-    "what threads were at": (
-        ["fatal error: runtime: out of memory", "go.etcd.io/bbolt.(*DB).freepages(0xc0)"],
-        "memory",
-        "",
-    ),
-    "a snapshot file that etcd puts aside": (
-        ['"msg":"failed to read a snap file","error":"snap: crc mismatch"'],
-        "",
-        "",
-    ),
-    "the other side has one alert for every reason": ([REFUSED] * 2, "certificate_authority", "cause"),
-    "so the reason counts": ([*[REFUSED] * 2, "x509: certificate has expired"], "certificate_expired", "cause"),
-    "3.7 ends in a memory fault where its WAL names nobody": ([RESTARTS("0"), *FAULT], "wal_damaged", "damage"),
-    "any other may be a fault of the program": ([RESTARTS("0b3e70b5d04d8ba0"), *FAULT], "", ""),
-    "slow writes": ([APPLIES + '"response":"size:5"}'] * 9, "slow_disk", ""),
-    "reads that wait for a quorum": ([APPLIES + '"prefix":"read-only range ","error":"context canceled"}'] * 9, "", ""),
-    "or for their index": (['{"msg":"waiting for ReadIndex response took too long, retrying"}'] * 9, "", ""),
-    "also on 3.4": (
-        ['read-only range request "k" with result "error:context canceled" took too long (3s)'] * 9,
-        "",
-        "",
-    ),
-}
 
-
-@rows("log, code, for_a_recovery", LOGS)
+@pytest.mark.parametrize(
+    ("log", "code", "for_a_recovery"),
+    [
+        pytest.param([DENIED, SERVES], "", "", id="a start that came to serve went past it"),
+        pytest.param([SERVES, DENIED], "permission", "cause", id="what it says after that is another matter"),
+        pytest.param(
+            ['"msg":"unrecognized environment variable","environment-variable":"ETCD_PORT=1"'],
+            "",
+            "",
+            id="a variable is unknown",
+        ),
+        pytest.param(
+            ['"msg":"failed to detect default host","error":"open /proc/net/route: no such file or directory"'],
+            "",
+            "",
+            id="no route is known",
+        ),
+        pytest.param(
+            ["panic: freepages: failed to get all reachable pages (page 91)"],
+            "database_damaged",
+            "damage",
+            id="free pages",
+        ),
+        pytest.param(
+            ["panic: assertion failed: Page expected to be: 3, but self identifies as 0"],
+            "database_damaged",
+            "damage",
+            id="a page",
+        ),
+        pytest.param(
+            ["failed to read WAL, cannot be repaired: wal: crc mismatch"], "wal_damaged", "damage", id="a checksum"
+        ),
+        pytest.param(
+            ["tocommit(107) is out of range [lastIndex(101)]. Was the raft log corrupted"],
+            "wal_damaged",
+            "damage",
+            id="lost entries",
+        ),
+        pytest.param(
+            ["failed to recover v3 backend from snapshot: failed to find"],
+            "snapshot_missing",
+            "damage",
+            id="a lost database",
+        ),
+        pytest.param(
+            ["the member has been permanently removed from the cluster"],
+            "removed",
+            "removal",
+            id="removal is its own clue",
+        ),
+        pytest.param([f'{NO_WAL}"{FULL}"'], "disk_full", "cause", id="a WAL that needs room is not damaged"),
+        pytest.param(
+            [f"etcdserver: read wal error ({FULL}) and cannot be repaired"], "disk_full", "cause", id="nor on 3.4"
+        ),
+        pytest.param(
+            [f'"msg":"failed to open WAL",{DENIED}'], "permission", "cause", id="nor one that may not be read"
+        ),
+        pytest.param(
+            ["fatal error: runtime: out of memory", "go.etcd.io/bbolt.(*DB).freepages(0xc0)"],
+            "memory",
+            "",
+            id="what threads were at",
+        ),
+        pytest.param(
+            ['"msg":"failed to read a snap file","error":"snap: crc mismatch"'],
+            "",
+            "",
+            id="a snapshot file that etcd puts aside",
+        ),
+        pytest.param(
+            [REFUSED] * 2, "certificate_authority", "cause", id="the other side has one alert for every reason"
+        ),
+        pytest.param(
+            [*[REFUSED] * 2, "x509: certificate has expired"], "certificate_expired", "cause", id="so the reason counts"
+        ),
+        pytest.param(
+            [RESTARTS("0"), *FAULT], "wal_damaged", "damage", id="3.7 ends in a memory fault where its WAL names nobody"
+        ),
+        pytest.param([RESTARTS("0b3e70b5d04d8ba0"), *FAULT], "", "", id="any other may be a fault of the program"),
+        pytest.param([APPLIES + '"response":"size:5"}'] * 9, "slow_disk", "", id="slow writes"),
+        pytest.param(
+            [APPLIES + '"prefix":"read-only range ","error":"context canceled"}'] * 9,
+            "",
+            "",
+            id="reads that wait for a quorum",
+        ),
+        pytest.param(
+            ['{"msg":"waiting for ReadIndex response took too long, retrying"}'] * 9, "", "", id="or for their index"
+        ),
+        pytest.param(
+            ['read-only range request "k" with result "error:context canceled" took too long (3s)'] * 9,
+            "",
+            "",
+            id="also on 3.4",
+        ),
+    ],
+)
 def test_log_is_read(log: list[str], code: str, for_a_recovery: str) -> None:
     """A cause keeps a member from being started and damage has it replaced, so each must be one."""
     assert codes(log) == ([f"log.{code}"] if code else [])
@@ -224,20 +265,32 @@ def at(minutes_ago: float, said: str) -> str:
     return f'{{"level":"warn","ts":"{(NOW - timedelta(minutes=minutes_ago)).isoformat()}",{said}}}'
 
 
-AGES = {
-    "a cause counts while it is said again": ([at(2, ENDED)], True, "certificate_expired", "cause"),
-    "not after that": ([at(20, ENDED)], True, "", ""),
-    "whatever else is said": ([at(20, ENDED), at(0, LATER)], True, "", ""),
-    "the last words of one that ended stand": ([at(20, ENDED)], False, "certificate_expired", "cause"),
-    "for days": ([at(9000, LATER), at(8990, ENDED), "goroutine 1 [running]:"], False, "certificate_expired", "cause"),
-    "but not what it said long before them": ([at(9000, ENDED), at(8000, LATER)], False, "", ""),
-    "silence heals no damage": ([at(9000, BROKEN), at(1, LATER)], True, "database_damaged", "damage"),
-    "nor does an end": ([at(9000, BROKEN), at(1, LATER)], False, "database_damaged", "damage"),
-    "an alarm is said once": ([at(9000, '"msg":"alarm raised","alarm":"NOSPACE"')], True, "quota", "cause"),
-}
-
-
-@rows("log, runs, code, for_a_recovery", AGES)
+@pytest.mark.parametrize(
+    ("log", "runs", "code", "for_a_recovery"),
+    [
+        pytest.param([at(2, ENDED)], True, "certificate_expired", "cause", id="a cause counts while it is said again"),
+        pytest.param([at(20, ENDED)], True, "", "", id="not after that"),
+        pytest.param([at(20, ENDED), at(0, LATER)], True, "", "", id="whatever else is said"),
+        pytest.param(
+            [at(20, ENDED)], False, "certificate_expired", "cause", id="the last words of one that ended stand"
+        ),
+        pytest.param(
+            [at(9000, LATER), at(8990, ENDED), "goroutine 1 [running]:"],
+            False,
+            "certificate_expired",
+            "cause",
+            id="for days",
+        ),
+        pytest.param([at(9000, ENDED), at(8000, LATER)], False, "", "", id="but not what it said long before them"),
+        pytest.param(
+            [at(9000, BROKEN), at(1, LATER)], True, "database_damaged", "damage", id="silence heals no damage"
+        ),
+        pytest.param([at(9000, BROKEN), at(1, LATER)], False, "database_damaged", "damage", id="nor does an end"),
+        pytest.param(
+            [at(9000, '"msg":"alarm raised","alarm":"NOSPACE"')], True, "quota", "cause", id="an alarm is said once"
+        ),
+    ],
+)
 def test_age_of_a_line_counts(log: list[str], runs: bool, code: str, for_a_recovery: str) -> None:
     assert codes(log, read_at=NOW, is_running=runs) == ([f"log.{code}"] if code else [])
     assert meaning(log, read_at=NOW, is_running=runs) == for_a_recovery

@@ -10,7 +10,6 @@ from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers, raft_members_in_log
-from rows import rows
 
 M1, M2, M3 = (Member(number, f"m{number}", (f"http://m{number}:2380",), ()) for number in (1, 2, 3))
 LEARNER = replace(M3, is_learner=True)
@@ -23,25 +22,40 @@ def raft(*voters: int, learners: tuple[int, ...] = ()) -> RaftMembers:
 ALL, LEARNING = (M1, M2, M3), (M1, M2, LEARNER)
 THIRD_LEARNS = raft(1, 2, learners=(3,))
 
-DATABASES = {
-    "healthy": (ALL, raft(1, 2, 3), ALL, {}),
-    "with a learner": (LEARNING, THIRD_LEARNS, LEARNING, {}),
-    "healthy on 3.4, where raft is not in it": (ALL, None, ALL, {}),
-    "restored: raft's members are those of before": ([M1], raft(7, 8, 9), [M1], {}),
-    "removed a moment ago: the file is older than the list": (ALL, raft(1, 2, 3), [M1, M2], {}),
-    "added a moment ago: the list is newer than the file": ([M1, M2], raft(1, 2), ALL, {}),
-    "a list without its own member is none": ([M2, M3], None, [M1], {}),
-    "restored by etcdctl 3.4": (ALL, None, [M1], {"m2": "removed", "m3": "removed"}),
-    "restored by etcdctl 3.4 from a file of 3.5": (ALL, raft(2, 3), [M1, M2], {"m3": "removed"}),
-    "forced to be alone before 3.5.22; 3.6 lists what is left": ([M1, M3], raft(1), [M1, M3], {"m3": "removed"}),
-    "its address was changed while it was a learner": (ALL, THIRD_LEARNS, ALL, {"m3": "learner"}),
-    "the same on 3.5.16, where only the live list is wrong": (LEARNING, THIRD_LEARNS, ALL, {"m3": "learner"}),
-    "promoted a moment ago: the list from before has it as a learner": (LEARNING, THIRD_LEARNS, [LEARNER, *ALL], {}),
-    "promoted on 3.5.1 to 3.5.19": (LEARNING, raft(1, 2, 3), ALL, {"m3": "voter"}),
-}
 
-
-@rows("stored, counted, live, found", DATABASES)
+@pytest.mark.parametrize(
+    ("stored", "counted", "live", "found"),
+    [
+        pytest.param(ALL, raft(1, 2, 3), ALL, {}, id="healthy"),
+        pytest.param(LEARNING, THIRD_LEARNS, LEARNING, {}, id="with a learner"),
+        pytest.param(ALL, None, ALL, {}, id="healthy on 3.4, where raft is not in it"),
+        pytest.param([M1], raft(7, 8, 9), [M1], {}, id="restored: raft's members are those of before"),
+        pytest.param(ALL, raft(1, 2, 3), [M1, M2], {}, id="removed a moment ago: the file is older than the list"),
+        pytest.param([M1, M2], raft(1, 2), ALL, {}, id="added a moment ago: the list is newer than the file"),
+        pytest.param([M2, M3], None, [M1], {}, id="a list without its own member is none"),
+        pytest.param(ALL, None, [M1], {"m2": "removed", "m3": "removed"}, id="restored by etcdctl 3.4"),
+        pytest.param(ALL, raft(2, 3), [M1, M2], {"m3": "removed"}, id="restored by etcdctl 3.4 from a file of 3.5"),
+        pytest.param(
+            [M1, M3],
+            raft(1),
+            [M1, M3],
+            {"m3": "removed"},
+            id="forced to be alone before 3.5.22; 3.6 lists what is left",
+        ),
+        pytest.param(ALL, THIRD_LEARNS, ALL, {"m3": "learner"}, id="its address was changed while it was a learner"),
+        pytest.param(
+            LEARNING, THIRD_LEARNS, ALL, {"m3": "learner"}, id="the same on 3.5.16, where only the live list is wrong"
+        ),
+        pytest.param(
+            LEARNING,
+            THIRD_LEARNS,
+            [LEARNER, *ALL],
+            {},
+            id="promoted a moment ago: the list from before has it as a learner",
+        ),
+        pytest.param(LEARNING, raft(1, 2, 3), ALL, {"m3": "voter"}, id="promoted on 3.5.1 to 3.5.19"),
+    ],
+)
 def test_only_what_contradicts_the_cluster_is_found(
     stored: list[Member], counted: RaftMembers | None, live: list[Member], found: dict[str, str]
 ) -> None:

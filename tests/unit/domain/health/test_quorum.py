@@ -23,7 +23,6 @@ from etcd_dr.domain.members.quorum import (
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from fakes.health_round import observed
 from fakes.observations import all_bent, healthy, member_id
-from rows import rows
 
 
 def verdict_on(orders: str, *misrecorded: MisrecordedMember) -> Quorum:
@@ -99,48 +98,61 @@ PARTIAL = {"view_is_partial": True, "tolerance": None}
 CALLED_VOTER = "of 4; metrics m4 is_learner=True"
 """m4 is a learner whose address was changed: the member list calls it a voter."""
 
-SITUATIONS = {
-    "nobody answers: it may be our network": ("silence all code=etcd.timeout", OPEN, {"reason": "no member responded"}),
-    "who refuses us is not silent": (
-        "silence all code=etcd.denied",
-        OPEN,
-        {"reason": "3 members are running but reject the connection"},
-    ),
-    "a survivor that hears from quorum is believed": ("silence m2 m3", HELD, PARTIAL),
-    "all answer us, but not one another": ("lose_quorum", LOST, {}),
-    "just enough name a dead leader": (f"silence m1; {LATE}", LOST, {"answering": 2, "needed": 2}),
-    "a minority names one: a second look tells": (f"silence m1 m2; {LATE}", OPEN, {}),
-    "all follow a leader and read too late": (LATE, OPEN, {}),
-    "learners do not count": ("of 3 learners=2; lose_quorum m2 m3", LOST, {"voters": 3, "answering": 1}),
-    "a voter that never started does": (
-        "of 1; lists m1 m1 unstarted=m2; lose_quorum",
-        LOST,
-        {"voters": 2, "needed": 2},
-    ),
-    "etcd denies a read after the majority has confirmed it": (DENIED, HELD, {}),
-    "not without a leader": (f"{DENIED}; status all leader=none", LOST, {}),
-    "who is cut off does not take part": (
-        "status m3 leader=none; fail m3 quorum_read",
-        JUST_HELD,
-        {"answering": 3, "agreeing": 2},
-    ),
-    "a read is proof without a member list": ("fail all members", HELD, PARTIAL),
-    "without both nothing can be told": (f"fail all members; {LATE}", OPEN, {}),
-    "whom nobody asked is not counted": ("unwatch m2", JUST_HELD, {}),
-    "nor is another cluster": (
-        "of 5; status m4 cluster_id=7; status m5 cluster_id=7",
-        JUST_HELD,
-        {"voters": 5, "answering": 3},
-    ),
-    "two endpoints of one member are one voter": (
-        "lose_quorum m2 m3; also https://vip:2379 m1",
-        LOST,
-        {"answering": 1},
-    ),
-}
 
-
-@rows("orders, verdict, fields", SITUATIONS)
+@pytest.mark.parametrize(
+    ("orders", "verdict", "fields"),
+    [
+        pytest.param(
+            "silence all code=etcd.timeout",
+            OPEN,
+            {"reason": "no member responded"},
+            id="nobody answers: it may be our network",
+        ),
+        pytest.param(
+            "silence all code=etcd.denied",
+            OPEN,
+            {"reason": "3 members are running but reject the connection"},
+            id="who refuses us is not silent",
+        ),
+        pytest.param("silence m2 m3", HELD, PARTIAL, id="a survivor that hears from quorum is believed"),
+        pytest.param("lose_quorum", LOST, {}, id="all answer us, but not one another"),
+        pytest.param(f"silence m1; {LATE}", LOST, {"answering": 2, "needed": 2}, id="just enough name a dead leader"),
+        pytest.param(f"silence m1 m2; {LATE}", OPEN, {}, id="a minority names one: a second look tells"),
+        pytest.param(LATE, OPEN, {}, id="all follow a leader and read too late"),
+        pytest.param(
+            "of 3 learners=2; lose_quorum m2 m3", LOST, {"voters": 3, "answering": 1}, id="learners do not count"
+        ),
+        pytest.param(
+            "of 1; lists m1 m1 unstarted=m2; lose_quorum",
+            LOST,
+            {"voters": 2, "needed": 2},
+            id="a voter that never started does",
+        ),
+        pytest.param(DENIED, HELD, {}, id="etcd denies a read after the majority has confirmed it"),
+        pytest.param(f"{DENIED}; status all leader=none", LOST, {}, id="not without a leader"),
+        pytest.param(
+            "status m3 leader=none; fail m3 quorum_read",
+            JUST_HELD,
+            {"answering": 3, "agreeing": 2},
+            id="who is cut off does not take part",
+        ),
+        pytest.param("fail all members", HELD, PARTIAL, id="a read is proof without a member list"),
+        pytest.param(f"fail all members; {LATE}", OPEN, {}, id="without both nothing can be told"),
+        pytest.param("unwatch m2", JUST_HELD, {}, id="whom nobody asked is not counted"),
+        pytest.param(
+            "of 5; status m4 cluster_id=7; status m5 cluster_id=7",
+            JUST_HELD,
+            {"voters": 5, "answering": 3},
+            id="nor is another cluster",
+        ),
+        pytest.param(
+            "lose_quorum m2 m3; also https://vip:2379 m1",
+            LOST,
+            {"answering": 1},
+            id="two endpoints of one member are one voter",
+        ),
+    ],
+)
 def test_verdict(orders: str, verdict: QuorumVerdict, fields: dict[str, object]) -> None:
     quorum = verdict_on(orders)
 
@@ -148,24 +160,31 @@ def test_verdict(orders: str, verdict: QuorumVerdict, fields: dict[str, object])
     assert {name: getattr(quorum, name) for name in fields} == fields
 
 
-REASONS = {
-    "a voter that does not trust us takes part": (
-        "silence m3 code=etcd.tls",
-        HELD,
-        "1 is running but rejects the connection",
-    ),
-    "so does one that lets us not in": ("silence m3 code=etcd.denied", HELD, "1 is running but rejects the connection"),
-    "one that hangs does not": ("silence m3 code=etcd.timeout", JUST_HELD, "2 of 3"),
-    "two that refuse us may serve everybody else": (
-        "lose_quorum; silence m2 m3 code=etcd.denied",
-        OPEN,
-        "2 are running but reject the connection",
-    ),
-    "nobody answers": ("silence all", OPEN, "crictl"),
-}
-
-
-@rows("orders, verdict, words", REASONS)
+@pytest.mark.parametrize(
+    ("orders", "verdict", "words"),
+    [
+        pytest.param(
+            "silence m3 code=etcd.tls",
+            HELD,
+            "1 is running but rejects the connection",
+            id="a voter that does not trust us takes part",
+        ),
+        pytest.param(
+            "silence m3 code=etcd.denied",
+            HELD,
+            "1 is running but rejects the connection",
+            id="so does one that lets us not in",
+        ),
+        pytest.param("silence m3 code=etcd.timeout", JUST_HELD, "2 of 3", id="one that hangs does not"),
+        pytest.param(
+            "lose_quorum; silence m2 m3 code=etcd.denied",
+            OPEN,
+            "2 are running but reject the connection",
+            id="two that refuse us may serve everybody else",
+        ),
+        pytest.param("silence all", OPEN, "crictl", id="nobody answers"),
+    ],
+)
 def test_verdict_says_why_or_what_would_tell(orders: str, verdict: QuorumVerdict, words: str) -> None:
     quorum = verdict_on(orders)
 

@@ -33,7 +33,6 @@ from etcd_dr.domain.objects.resources import ApiResource
 from fakes.clock import MORNING
 from fakes.etcd_history import key_value
 from fakes.objects import document, entry
-from rows import rows
 
 OBJECTS = {
     "cm": "ConfigMap",
@@ -64,20 +63,24 @@ def deletion(story: str, name: str = "cm") -> ObjectDeletion:
 
 
 # The story, the object, the revisions of its last good state and of its end, and what else is said of it.
-DELETIONS = {
-    "a ConfigMap goes at once": ("~cm -cm", "cm", 1, 2, ""),
-    "what a finalizer held is no good state": ("~cm !cm !cm -cm", "cm", 1, 4, ""),
-    "a namespace may hang for days": ("~cm !ns", "ns", 1, 0, "going"),
-    "somebody may have made it again": ("~cm -cm +cm", "cm", 1, 2, "back"),
-    "of two deletions the last one counts": ("-cm +cm -cm", "cm", 2, 3, ""),
-    "controllers write to what goes with its namespace": ("~cm !ns ~cm -cm -ns", "cm", 1, 4, "namespace shop"),
-    "a definition takes its resources along": ("~cm !crd -widget -crd", "widget", 1, 3, "its definition"),
-    "what went before its namespace may have been meant": ("-cm !ns -ns", "cm", 0, 1, ""),
-    "the next namespace of that name is another one": ("!ns -ns +ns +cm -cm", "cm", 4, 5, ""),
-}
+DELETIONS = [
+    pytest.param("~cm -cm", "cm", 1, 2, "", id="a ConfigMap goes at once"),
+    pytest.param("~cm !cm !cm -cm", "cm", 1, 4, "", id="what a finalizer held is no good state"),
+    pytest.param("~cm !ns", "ns", 1, 0, "going", id="a namespace may hang for days"),
+    pytest.param("~cm -cm +cm", "cm", 1, 2, "back", id="somebody may have made it again"),
+    pytest.param("-cm +cm -cm", "cm", 2, 3, "", id="of two deletions the last one counts"),
+    pytest.param(
+        "~cm !ns ~cm -cm -ns", "cm", 1, 4, "namespace shop", id="controllers write to what goes with its namespace"
+    ),
+    pytest.param(
+        "~cm !crd -widget -crd", "widget", 1, 3, "its definition", id="a definition takes its resources along"
+    ),
+    pytest.param("-cm !ns -ns", "cm", 0, 1, "", id="what went before its namespace may have been meant"),
+    pytest.param("!ns -ns +ns +cm -cm", "cm", 4, 5, "", id="the next namespace of that name is another one"),
+]
 
 
-@rows("story, name, before, ended, said", DELETIONS)
+@pytest.mark.parametrize(("story", "name", "before", "ended", "said"), DELETIONS)
 def test_deletion_has_its_last_good_state(story: str, name: str, before: int, ended: int, said: str) -> None:
     gone = deletion(story, name)
 
@@ -93,15 +96,15 @@ def test_what_lives_or_comes_and_goes_by_itself_is_no_deletion() -> None:
     assert recent("+cm ~cm -event -lease -party").deletions == {key: ObjectDeletion(key, 5, 4, end_revision=5)}
 
 
-TIMES = {
-    "a Lease is renewed every few seconds": ("~lease@0 -cm ~lease@10", 10),
-    "where nodes are silent, new objects tell": ("-cm +other@0", 0),
-    "a namespace that hangs says when it was asked to go": ("~lease@0 -cm !ns@-18000 ~lease@10", 10),
-    "etcd has no clock": ("-cm", None),
-}
-
-
-@rows("story, seconds", TIMES)
+@pytest.mark.parametrize(
+    ("story", "seconds"),
+    [
+        pytest.param("~lease@0 -cm ~lease@10", 10, id="a Lease is renewed every few seconds"),
+        pytest.param("-cm +other@0", 0, id="where nodes are silent, new objects tell"),
+        pytest.param("~lease@0 -cm !ns@-18000 ~lease@10", 10, id="a namespace that hangs says when it was asked to go"),
+        pytest.param("-cm", None, id="etcd has no clock"),
+    ],
+)
 def test_time_of_a_deletion_is_that_of_the_next_write_with_one(story: str, seconds: int | None) -> None:
     assert deletion(story).at == (None if seconds is None else MORNING + timedelta(seconds=seconds))
 
@@ -137,23 +140,24 @@ def test_objects_are_counted_by_kind_and_namespace() -> None:
     }
 
 
-VANISHED = {
-    "as many": ("ConfigMap shop 3", "ConfigMap shop 3", []),
-    "fewer": ("ConfigMap shop 3", "ConfigMap shop 1", [lost("shop", ConfigMap=2)]),
-    "none": ("ConfigMap shop 3", "", [lost("shop", is_gone=True, ConfigMap=3)]),
-    "more": ("ConfigMap shop 1", "ConfigMap shop 4", []),
-    "pods go with every rollout": ("Pod shop 40, ConfigMap shop 1", "ConfigMap shop 1", []),
-    "of the cluster": ("ClusterRole - 2", "ClusterRole - 1", [lost("", ClusterRole=1)]),
-    "a namespace is told by what was in it": ("Namespace - 2", "Namespace - 1", []),
-    "the greatest loss first": (
-        "ConfigMap a 1, ConfigMap b 3, Deployment b 5",
-        "",
-        [lost("b", is_gone=True, Deployment=5, ConfigMap=3), lost("a", is_gone=True, ConfigMap=1)],
-    ),
-}
-
-
-@rows("before, after, told", VANISHED)
+@pytest.mark.parametrize(
+    ("before", "after", "told"),
+    [
+        pytest.param("ConfigMap shop 3", "ConfigMap shop 3", [], id="as many"),
+        pytest.param("ConfigMap shop 3", "ConfigMap shop 1", [lost("shop", ConfigMap=2)], id="fewer"),
+        pytest.param("ConfigMap shop 3", "", [lost("shop", is_gone=True, ConfigMap=3)], id="none"),
+        pytest.param("ConfigMap shop 1", "ConfigMap shop 4", [], id="more"),
+        pytest.param("Pod shop 40, ConfigMap shop 1", "ConfigMap shop 1", [], id="pods go with every rollout"),
+        pytest.param("ClusterRole - 2", "ClusterRole - 1", [lost("", ClusterRole=1)], id="of the cluster"),
+        pytest.param("Namespace - 2", "Namespace - 1", [], id="a namespace is told by what was in it"),
+        pytest.param(
+            "ConfigMap a 1, ConfigMap b 3, Deployment b 5",
+            "",
+            [lost("b", is_gone=True, Deployment=5, ConfigMap=3), lost("a", is_gone=True, ConfigMap=1)],
+            id="the greatest loss first",
+        ),
+    ],
+)
 def test_what_vanished_is_told_by_namespace(before: str, after: str, told: list[NamespaceLoss]) -> None:
     assert find_namespace_losses(counted(before), counted(after)) == tuple(told)
 

@@ -18,7 +18,6 @@ from etcd_dr.domain.object_keys import (
 from etcd_dr.domain.objects.selector import ObjectSelector, kind_display_names, matches_kind, parse_names
 from etcd_dr.domain.objects.stored import StoredObject, read_object
 from fakes.objects import entry, found
-from rows import rows
 
 PLACES = {
     "/registry/configmaps/shop/a": "configmaps shop/a",
@@ -195,20 +194,22 @@ PRINTED = ObjectSelector(
 )
 WEB = {"app": "web"}
 PICKY = ObjectSelector(namespaces=("shop",), kinds=("cm", "ns"), labels=tuple(WEB.items()))
-WANTED = {
-    "a definition stands for what belongs to it": (PRINTED, found("Widget"), True),
-    "unless it alone is meant": (PRINTED.without_contents(), found("Widget"), False),
-    "kind and name": (PRINTED, found("Deployment/web"), True),
-    "the name alone": (PRINTED, found("ConfigMap/web"), False),
-    "all that is said holds": (PICKY, found("ConfigMap", labels=WEB), True),
-    "a namespace belongs to what is in it": (PICKY, found("Namespace/shop", labels=WEB), True),
-    "no label": (PICKY, found("ConfigMap"), False),
-    "another namespace": (PICKY, found("ConfigMap", namespace="other", labels=WEB), False),
-    "another kind": (PICKY, found("Secret", labels=WEB), False),
-}
 
 
-@rows("wanted, each, is_meant", WANTED)
+@pytest.mark.parametrize(
+    ("wanted", "each", "is_meant"),
+    [
+        pytest.param(PRINTED, found("Widget"), True, id="a definition stands for what belongs to it"),
+        pytest.param(PRINTED.without_contents(), found("Widget"), False, id="unless it alone is meant"),
+        pytest.param(PRINTED, found("Deployment/web"), True, id="kind and name"),
+        pytest.param(PRINTED, found("ConfigMap/web"), False, id="the name alone"),
+        pytest.param(PICKY, found("ConfigMap", labels=WEB), True, id="all that is said holds"),
+        pytest.param(PICKY, found("Namespace/shop", labels=WEB), True, id="a namespace belongs to what is in it"),
+        pytest.param(PICKY, found("ConfigMap"), False, id="no label"),
+        pytest.param(PICKY, found("ConfigMap", namespace="other", labels=WEB), False, id="another namespace"),
+        pytest.param(PICKY, found("Secret", labels=WEB), False, id="another kind"),
+    ],
+)
 def test_objects_are_picked(wanted: ObjectSelector, each: StoredObject, is_meant: bool) -> None:
     assert wanted.matches(each) is is_meant
 

@@ -18,7 +18,6 @@ from etcd_dr.domain.objects.readable import (
     prepare_for_apply,
 )
 from fakes.objects import GOING, document, found, message, numbered, owner
-from rows import rows
 
 APPLIED, ALSO_APPLIED = "kubectl.kubernetes.io/last-applied-configuration", "kapp.k14s.io/original"
 SHOWN = {
@@ -128,16 +127,30 @@ def test_changes_of_a_secret_say_only_that_there_are_some() -> None:
 
 
 WEB, WEB_2, LOG = {"name": "web", "image": "1"}, {"name": "web", "image": "2"}, {"name": "log"}
-CHANGES = {
-    "changed, gone and new": ({"x": 1, "y": 1}, {"x": 2, "z": 1}, [(".x", 1, 2), (".y", 1, None), (".z", None, 1)]),
-    "items with names by name": ([WEB], [LOG, WEB_2], [("[web].image", "1", "2"), ("[log]", None, LOG)]),
-    "items without names by place": ([{"host": "a"}, {"host": "b"}], [{"host": "a"}, {}], [("[1].host", "b", None)]),
-    "plain values as one": (["a", "b"], ["b", "a"], [("", ["a", "b"], ["b", "a"])]),
-    "init containers run in order": ([WEB, LOG], [LOG, WEB], [("", ["web", "log"], ["log", "web"])]),
-}
 
 
-@rows("then, now, changes", CHANGES)
+@pytest.mark.parametrize(
+    ("then", "now", "changes"),
+    [
+        pytest.param(
+            {"x": 1, "y": 1},
+            {"x": 2, "z": 1},
+            [(".x", 1, 2), (".y", 1, None), (".z", None, 1)],
+            id="changed, gone and new",
+        ),
+        pytest.param(
+            [WEB], [LOG, WEB_2], [("[web].image", "1", "2"), ("[log]", None, LOG)], id="items with names by name"
+        ),
+        pytest.param(
+            [{"host": "a"}, {"host": "b"}],
+            [{"host": "a"}, {}],
+            [("[1].host", "b", None)],
+            id="items without names by place",
+        ),
+        pytest.param(["a", "b"], ["b", "a"], [("", ["a", "b"], ["b", "a"])], id="plain values as one"),
+        pytest.param([WEB, LOG], [LOG, WEB], [("", ["web", "log"], ["log", "web"])], id="init containers run in order"),
+    ],
+)
 def test_difference_is_named_with_both_values(then: Any, now: Any, changes: list[tuple[str, Any, Any]]) -> None:
     told = diff_manifests(document("Pod", spec={"of": then}), document("Pod", spec={"of": now}))
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from builders.object_restore import CONFIGS, NAMESPACE, SECRET
 from etcd_dr.domain.objects.finished_tasks import completion_evidence
 from etcd_dr.domain.objects.plan import ObjectAction, PlannedObject, split_into_waves
 from etcd_dr.domain.objects.rules import (
@@ -17,35 +18,41 @@ from etcd_dr.domain.objects.rules import (
 )
 from etcd_dr.domain.objects.stored import StoredObject
 from fakes.objects import found, message, numbered, owned, owner
-from rows import rows
-from scenarios.objects_world import CONFIGS, NAMESPACE, SECRET
 
 TOKEN = {"type": "kubernetes.io/service-account-token", "annotations": {"kubernetes.io/service-account.name": "web"}}
-MADE_AGAIN = {
-    "a pod of a ReplicaSet": (owned("Pod", "ReplicaSet"), True),
-    "a Job of a CronJob": (owned("Job", "batch/v1beta1 CronJob"), True),
-    "the claim of a pod": (owned("PersistentVolumeClaim", "Pod"), True),
-    "a revision of a StatefulSet": (owned("ControllerRevision", "StatefulSet"), True),
-    "a slice of a Service": (owned("EndpointSlice", "Service"), True),
-    "a pod that is done": (found("Pod", status={"phase": "Succeeded"}), True),
-    "the mirror of a static pod": (found("Pod", annotations={"kubernetes.io/config.mirror": "x"}), True),
-    "the cluster's authority": (found("ConfigMap/kube-root-ca.crt"), True),
-    "the token that an account got": (found("Secret/web-token-abcde", **TOKEN), True),
-    "the endpoints of a Service with a selector": (found("Endpoints/selects"), True),
-    **{kind: (found(kind), True) for kind in ("Lease", "Node", "APIService")},
-    "a bare pod": (found("Pod"), False),
-    "the history of a rollout": (owned("ReplicaSet", "Deployment"), False),
-    "the claim of a StatefulSet": (owned("PersistentVolumeClaim", "StatefulSet"), False),
-    "a password that an operator made up": (owned("Secret", "Widget"), False),
-    "what is owned and not controlled": (found("ConfigMap", ownerReferences=[owner("Job", controller=False)]), False),
-    "a token that somebody asked for": (found("Secret/mine", **TOKEN), False),
-    "a slice written by hand": (found("EndpointSlice"), False),
-    "endpoints written by hand": (found("Endpoints"), False),
-    "the default account": (found("ServiceAccount/default"), False),
-}
 
 
-@rows("each, is_made_again", MADE_AGAIN)
+@pytest.mark.parametrize(
+    ("each", "is_made_again"),
+    [
+        pytest.param(owned("Pod", "ReplicaSet"), True, id="a pod of a ReplicaSet"),
+        pytest.param(owned("Job", "batch/v1beta1 CronJob"), True, id="a Job of a CronJob"),
+        pytest.param(owned("PersistentVolumeClaim", "Pod"), True, id="the claim of a pod"),
+        pytest.param(owned("ControllerRevision", "StatefulSet"), True, id="a revision of a StatefulSet"),
+        pytest.param(owned("EndpointSlice", "Service"), True, id="a slice of a Service"),
+        pytest.param(found("Pod", status={"phase": "Succeeded"}), True, id="a pod that is done"),
+        pytest.param(
+            found("Pod", annotations={"kubernetes.io/config.mirror": "x"}), True, id="the mirror of a static pod"
+        ),
+        pytest.param(found("ConfigMap/kube-root-ca.crt"), True, id="the cluster's authority"),
+        pytest.param(found("Secret/web-token-abcde", **TOKEN), True, id="the token that an account got"),
+        pytest.param(found("Endpoints/selects"), True, id="the endpoints of a Service with a selector"),
+        *[pytest.param(found(kind), True, id=kind) for kind in ("Lease", "Node", "APIService")],
+        pytest.param(found("Pod"), False, id="a bare pod"),
+        pytest.param(owned("ReplicaSet", "Deployment"), False, id="the history of a rollout"),
+        pytest.param(owned("PersistentVolumeClaim", "StatefulSet"), False, id="the claim of a StatefulSet"),
+        pytest.param(owned("Secret", "Widget"), False, id="a password that an operator made up"),
+        pytest.param(
+            found("ConfigMap", ownerReferences=[owner("Job", controller=False)]),
+            False,
+            id="what is owned and not controlled",
+        ),
+        pytest.param(found("Secret/mine", **TOKEN), False, id="a token that somebody asked for"),
+        pytest.param(found("EndpointSlice"), False, id="a slice written by hand"),
+        pytest.param(found("Endpoints"), False, id="endpoints written by hand"),
+        pytest.param(found("ServiceAccount/default"), False, id="the default account"),
+    ],
+)
 def test_only_what_controllers_make_again_is_left_to_them(each: StoredObject, is_made_again: bool) -> None:
     assert bool(reason_to_skip(each, has_selector=lambda _, name: name == "selects")) is is_made_again
 
@@ -68,16 +75,28 @@ def test_only_finalizers_of_others_hold_an_object() -> None:
 WIDGET, DEPLOYMENT = found("Widget", uid="u1"), found("Deployment", uid="u2")
 DISK, OLD = owned("PersistentVolumeClaim", "Widget"), owned("ReplicaSet", "Deployment", "u2")
 SET_DISK, STATEFUL = owned("PersistentVolumeClaim", "StatefulSet", "u3"), found("StatefulSet", uid="u3")
-WAVES = {
-    "what needs nothing of each other goes together": [[NAMESPACE], [*CONFIGS, SECRET]],
-    "an owner comes first, and holds up nothing else": [[SECRET], [WIDGET], [owned("Secret/b", "Widget")]],
-    "what is taken over comes before who would make it anew": [[DISK], [OLD], [DEPLOYMENT, WIDGET]],
-    "accounts first, and the quota last": [[found("ServiceAccount")], [SET_DISK], [STATEFUL], [found("ResourceQuota")]],
-    "the namespace before all": [[NAMESPACE], [found("ServiceAccount")], [SET_DISK], [OLD], [DEPLOYMENT, STATEFUL]],
-}
 
 
-@rows("parts", WAVES)
+@pytest.mark.parametrize(
+    "parts",
+    [
+        pytest.param([[NAMESPACE], [*CONFIGS, SECRET]], id="what needs nothing of each other goes together"),
+        pytest.param(
+            [[SECRET], [WIDGET], [owned("Secret/b", "Widget")]], id="an owner comes first, and holds up nothing else"
+        ),
+        pytest.param(
+            [[DISK], [OLD], [DEPLOYMENT, WIDGET]], id="what is taken over comes before who would make it anew"
+        ),
+        pytest.param(
+            [[found("ServiceAccount")], [SET_DISK], [STATEFUL], [found("ResourceQuota")]],
+            id="accounts first, and the quota last",
+        ),
+        pytest.param(
+            [[NAMESPACE], [found("ServiceAccount")], [SET_DISK], [OLD], [DEPLOYMENT, STATEFUL]],
+            id="the namespace before all",
+        ),
+    ],
+)
 def test_objects_come_after_what_they_need_however_they_were_found(parts: list[list[StoredObject]]) -> None:
     for order in permutations(each for part in parts for each in part):
         plan = [PlannedObject(each, ObjectAction.CREATE) for each in sort_for_creation(order)]

@@ -211,26 +211,32 @@ def test_readiness_is_judged(known: ReadinessFacts, verdict: str) -> None:
 
 
 ROTATED = (sound("02:00", keys=ALICE | BOB), sound(keys=CAROL))
-NOTES = {
-    "nothing to say of a sound cluster": (facts(), ""),
-    "nor of objectives that are met": (under(rto_objective=HOUR, rpo_objective=2 * HOUR), ""),
-    "the operator does not check node access": (facts(node_access=None), "nodes.not_checked"),
-    "an RTO at risk": (under(rto_objective=timedelta(seconds=31)), "objective.rto"),
-    "an RPO at risk": (under(rpo_objective=45 * MINUTE), "objective.rpo"),
-    "older ones are under another key": (facts(*ROTATED), "key.of_older"),
-    "also for who has the new one": (facts(*ROTATED, available_keys=AvailableKeys(CAROL)), "key.of_older"),
-    "a pinned one is damaged": (
-        facts(snapshot("2026-08-19 03:00", state="damaged", pinned=True), sound("02:00"), sound()),
-        "pin.damaged",
-    ),
-    "an only one, not compared, without companions": (
-        facts(drilled(plain("01:00", state="stored")), plain(companions=None)),
-        "companions.not_kept snapshot.not_compared snapshot.only_one",
-    ),
-}
 
 
-@rows("known, notes", NOTES)
+@pytest.mark.parametrize(
+    ("known", "notes"),
+    [
+        pytest.param(facts(), "", id="nothing to say of a sound cluster"),
+        pytest.param(under(rto_objective=HOUR, rpo_objective=2 * HOUR), "", id="nor of objectives that are met"),
+        pytest.param(facts(node_access=None), "nodes.not_checked", id="the operator does not check node access"),
+        pytest.param(under(rto_objective=timedelta(seconds=31)), "objective.rto", id="an RTO at risk"),
+        pytest.param(under(rpo_objective=45 * MINUTE), "objective.rpo", id="an RPO at risk"),
+        pytest.param(facts(*ROTATED), "key.of_older", id="older ones are under another key"),
+        pytest.param(
+            facts(*ROTATED, available_keys=AvailableKeys(CAROL)), "key.of_older", id="also for who has the new one"
+        ),
+        pytest.param(
+            facts(snapshot("2026-08-19 03:00", state="damaged", pinned=True), sound("02:00"), sound()),
+            "pin.damaged",
+            id="a pinned one is damaged",
+        ),
+        pytest.param(
+            facts(drilled(plain("01:00", state="stored")), plain(companions=None)),
+            "companions.not_kept snapshot.not_compared snapshot.only_one",
+            id="an only one, not compared, without companions",
+        ),
+    ],
+)
 def test_notes_change_nothing(known: ReadinessFacts, notes: str) -> None:
     found = evaluate_readiness(known)
 
@@ -240,16 +246,23 @@ def test_notes_change_nothing(known: ReadinessFacts, notes: str) -> None:
     )
 
 
-WORDS = {
-    "since when the store is silent": (facts(store_failure=REFUSED), "summary", "last read 2026-08-20 03:29:30 UTC"),
-    "what to pin": (facts(FULL, BARE, mass_deletion=TRIPWIRE), "next_step", f"etcd-dr snapshot pin {FULL.id}"),
-    "what is pinned": (facts(TRIPPED, sound()), "summary", str(TRIPPED.id)),
-    "which companion is missing": (NO_SA_KEY, "summary", SA_KEY),
-    "where the token lies": (NO_TOKEN, "next_step", TOKEN),
-}
-
-
-@rows("known, field, words", WORDS)
+@pytest.mark.parametrize(
+    ("known", "field", "words"),
+    [
+        pytest.param(
+            facts(store_failure=REFUSED),
+            "summary",
+            "last read 2026-08-20 03:29:30 UTC",
+            id="since when the store is silent",
+        ),
+        pytest.param(
+            facts(FULL, BARE, mass_deletion=TRIPWIRE), "next_step", f"etcd-dr snapshot pin {FULL.id}", id="what to pin"
+        ),
+        pytest.param(facts(TRIPPED, sound()), "summary", str(TRIPPED.id), id="what is pinned"),
+        pytest.param(NO_SA_KEY, "summary", SA_KEY, id="which companion is missing"),
+        pytest.param(NO_TOKEN, "next_step", TOKEN, id="where the token lies"),
+    ],
+)
 def test_reason_names_what_it_is_about(known: ReadinessFacts, field: str, words: str) -> None:
     assert words in getattr(evaluate_readiness(known).reasons[0], field)
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.recovery.assessment import MemberHash
 from etcd_dr.domain.recovery.divergence import detect_divergence, plan_hash_request
 from fakes.observations import all_bent, bent, healthy, member_id, silent, without_quorum
-from rows import rows
 
 
 def hashes(*values: int, compacted: int = -1) -> tuple[MemberHash, ...]:
@@ -17,23 +18,28 @@ def hashes(*values: int, compacted: int = -1) -> tuple[MemberHash, ...]:
     return tuple(MemberHash(member_id(f"m{number}"), each) for number, each in enumerate(found, start=1))
 
 
-DIVERGENCES = {
-    "equal hashes are alike": (healthy(3), hashes(7, 7, 7), "", False),
-    "the majority wins against a follower": (healthy(3), hashes(7, 7, 8), "m3", False),
-    "an odd leader is a dispute": (healthy(3), hashes(8, 7, 7), "", True),
-    "even halves are a dispute": (healthy(2), hashes(7, 8), "", True),
-    "hashes of other compactions are not compared": (healthy(3), hashes(7, 7, 9, compacted=500), "", False),
-    "revisions tell it without hashes": (bent(healthy(3), "m3", status={"revision": 990}), (), "m3", False),
-    "to lag is not to differ": (
-        bent(healthy(3), "m3", status={"revision": 990, "raft_applied_index": 1990}),
-        (),
-        "",
-        False,
-    ),
-}
-
-
-@rows("seen, asked, odd, is_dispute", DIVERGENCES)
+@pytest.mark.parametrize(
+    ("seen", "asked", "odd", "is_dispute"),
+    [
+        pytest.param(healthy(3), hashes(7, 7, 7), "", False, id="equal hashes are alike"),
+        pytest.param(healthy(3), hashes(7, 7, 8), "m3", False, id="the majority wins against a follower"),
+        pytest.param(healthy(3), hashes(8, 7, 7), "", True, id="an odd leader is a dispute"),
+        pytest.param(healthy(2), hashes(7, 8), "", True, id="even halves are a dispute"),
+        pytest.param(
+            healthy(3), hashes(7, 7, 9, compacted=500), "", False, id="hashes of other compactions are not compared"
+        ),
+        pytest.param(
+            bent(healthy(3), "m3", status={"revision": 990}), (), "m3", False, id="revisions tell it without hashes"
+        ),
+        pytest.param(
+            bent(healthy(3), "m3", status={"revision": 990, "raft_applied_index": 1990}),
+            (),
+            "",
+            False,
+            id="to lag is not to differ",
+        ),
+    ],
+)
 def test_who_differs(seen: Observation, asked: tuple[MemberHash, ...], odd: str, is_dispute: bool) -> None:
     found = detect_divergence(ClusterView.of(seen), asked)
 

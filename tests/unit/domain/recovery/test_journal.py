@@ -9,7 +9,6 @@ import pytest
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from fakes.clock import MORNING
-from rows import rows
 
 ID = "20260820T040100Z-000000000001"
 LOCK = RecoveryLock(recovery_id=ID, by="alice@home", place="/state", since=MORNING)
@@ -25,21 +24,26 @@ def journal(said: str) -> list[JournalEntry]:
     ]
 
 
-PROGRESS = {
-    "a step without an end may have done anything": ("intent a, done a, intent b", "under-way", "a", "ab"),
-    "one that is carried out again is open again": ("intent a, done a, intent a", "under-way", "", "a"),
-    "one that was undone is no more": (
-        "intent a, done a, intent b, aborting, undo-intent b, undone b",
-        "aborting",
-        "a",
-        "a",
-    ),
-    "a stop is no end": ("intent a, stopped a", "under-way", "", "a"),
-    "an end is an end": ("finished", "finished", "", ""),
-}
-
-
-@rows("said, state, done, touched", PROGRESS)
+@pytest.mark.parametrize(
+    ("said", "state", "done", "touched"),
+    [
+        pytest.param(
+            "intent a, done a, intent b", "under-way", "a", "ab", id="a step without an end may have done anything"
+        ),
+        pytest.param(
+            "intent a, done a, intent a", "under-way", "", "a", id="one that is carried out again is open again"
+        ),
+        pytest.param(
+            "intent a, done a, intent b, aborting, undo-intent b, undone b",
+            "aborting",
+            "a",
+            "a",
+            id="one that was undone is no more",
+        ),
+        pytest.param("intent a, stopped a", "under-way", "", "a", id="a stop is no end"),
+        pytest.param("finished", "finished", "", "", id="an end is an end"),
+    ],
+)
 def test_entries_add_up(said: str, state: str, done: str, touched: str) -> None:
     progress = JournalProgress.of(journal(f"begun, {said}"))
 

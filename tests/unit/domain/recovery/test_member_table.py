@@ -28,7 +28,6 @@ from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING
 from fakes.observations import CLUSTER_ID, healthy, member_id, row
-from rows import rows
 
 NOBODY = Observation(MORNING, ())
 UNREACHABLE: ProbeResult[NodeReport] = ProbeResult.failed(Failure("node.unreachable", "no route"))
@@ -59,23 +58,27 @@ def table(seen: Observation, *looks: NodeInspection, **more: Any) -> MemberTable
     )
 
 
-HOMES = {
-    "a peer URL tells more than name and data": (
-        [look("a", name="m1", peer="m2", member=member_id("m1")), look("b", name="m1")],
-        ["b", "a"],
-    ),
-    "data names the member where nothing else does": ([look("a", member=member_id("m2"))], ["", "a"]),
-    "a node that cannot be looked at is known by name or address": (
-        [
-            NodeInspection("m1", "ssh root@10.0.0.1", UNREACHABLE),
-            NodeInspection("b", "ssh root@m2.example", UNREACHABLE),
-        ],
-        ["m1", "b"],
-    ),
-}
-
-
-@rows("looks, nodes", HOMES)
+@pytest.mark.parametrize(
+    ("looks", "nodes"),
+    [
+        pytest.param(
+            [look("a", name="m1", peer="m2", member=member_id("m1")), look("b", name="m1")],
+            ["b", "a"],
+            id="a peer URL tells more than name and data",
+        ),
+        pytest.param(
+            [look("a", member=member_id("m2"))], ["", "a"], id="data names the member where nothing else does"
+        ),
+        pytest.param(
+            [
+                NodeInspection("m1", "ssh root@10.0.0.1", UNREACHABLE),
+                NodeInspection("b", "ssh root@m2.example", UNREACHABLE),
+            ],
+            ["m1", "b"],
+            id="a node that cannot be looked at is known by name or address",
+        ),
+    ],
+)
 def test_members_are_found_on_their_nodes(looks: list[NodeInspection], nodes: list[str]) -> None:
     assert [(each.name, each.node) for each in table(healthy(2), *looks).rows] == [("m1", nodes[0]), ("m2", nodes[1])]
 
@@ -102,19 +105,29 @@ def test_newest_manifest_names_the_members_when_nobody_answers() -> None:
 
 TWO = stopped("m1", 2, 3000), stopped("m2", 2, 3000)
 ONLY_M3 = Observation(MORNING, healthy(3).endpoints[2:])
-VOTERS = {
-    "a newer database tells who was removed": (NOBODY, [*TWO, stopped("m3", 3, 2500)], "m1 m2"),
-    "a removed member that runs on does not speak for the others": (ONLY_M3, [*TWO, stopped("m3", 3, 2000)], "m1 m2"),
-    "the member that joined last is no removed one": (NOBODY, [*TWO, stopped("m3", 3, 3001)], "m1 m2 m3"),
-    "who began anew removes nobody": (
-        NOBODY,
-        [stopped("m1", 1, 9000), stopped("m2", 3, 3000), stopped("m3", 3, 3000)],
-        "m1 m2 m3",
-    ),
-}
 
 
-@rows("seen, looks, voters", VOTERS)
+@pytest.mark.parametrize(
+    ("seen", "looks", "voters"),
+    [
+        pytest.param(NOBODY, [*TWO, stopped("m3", 3, 2500)], "m1 m2", id="a newer database tells who was removed"),
+        pytest.param(
+            ONLY_M3,
+            [*TWO, stopped("m3", 3, 2000)],
+            "m1 m2",
+            id="a removed member that runs on does not speak for the others",
+        ),
+        pytest.param(
+            NOBODY, [*TWO, stopped("m3", 3, 3001)], "m1 m2 m3", id="the member that joined last is no removed one"
+        ),
+        pytest.param(
+            NOBODY,
+            [stopped("m1", 1, 9000), stopped("m2", 3, 3000), stopped("m3", 3, 3000)],
+            "m1 m2 m3",
+            id="who began anew removes nobody",
+        ),
+    ],
+)
 def test_removed_member_has_no_vote(seen: Observation, looks: list[NodeInspection], voters: str) -> None:
     assert [each.name for each in table(seen, *looks).rows if each.is_voter] == voters.split()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+from builders.recovery import made_plan
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
 from etcd_dr.domain.recovery.losses import Loss
@@ -19,7 +20,6 @@ from etcd_dr.domain.recovery.steps import (
     VerifyCluster,
 )
 from etcd_dr.hints import ShellCommand, hint
-from scenarios.recovery_world import made_plan
 
 _NOON = datetime(2026, 8, 20, 12, 0, tzinfo=UTC)
 _WORDS = {"title": "do it", "why": "needed", "check": "looked"}

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from builders.planning import PlanningHarness
 from etcd_dr.domain.recovery.journal import parse_plan_file, parse_recovery_record, plan_document
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import JournalDamaged
 from rows import bend
-from scenarios.assessment_world import AssessmentWorld
 
 STORED = sorted(Path(__file__).with_name("stored_plans").glob("*.json"))
 
@@ -41,7 +41,7 @@ def test_file_that_an_earlier_version_wrote_has_the_digest_that_it_says(file: Pa
     ],
 )
 def test_white_space_does_not_matter_and_a_change_is_told_in_words(change: dict[str, object], says: str | None) -> None:
-    plan = bend(AssessmentWorld(), "save; wipe all").plan()
+    plan = bend(PlanningHarness(), "save; wipe all").plan()
 
     assert parse_plan_file(json.dumps(plan_document(plan), indent=2).encode(), subject="plan.json") == plan
     with pytest.raises(JournalDamaged, match=says):

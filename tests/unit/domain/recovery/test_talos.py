@@ -201,19 +201,20 @@ def test_what_stands_against_a_way(assessment: Assessment, wanted: RecoveryMetho
     assert not (candidate.is_recommended if words else candidate.manual_steps)
 
 
-BY_HAND = {
-    "rebuilt from": (SURVIVOR_IN_A_BOX, RecoveryMethod.REBUILD, "--disaster-copy"),
-    "restored": (SURVIVOR_IN_A_BOX, RecoveryMethod.RESTORE, "--disaster-copy"),
-    "replaced": (
-        serving(*WHOLE, node(3, FULL, **BOX), third=MemberVerdict.DAMAGED),
-        RecoveryMethod.REPLACE,
-        REPLACE_CONTAINER,
-    ),
-    "started": (seen(down(1, **BOX)), RecoveryMethod.START, "docker restart cp1"),
-}
-
-
-@rows("assessment, wanted, remedy", BY_HAND)
+@pytest.mark.parametrize(
+    ("assessment", "wanted", "remedy"),
+    [
+        pytest.param(SURVIVOR_IN_A_BOX, RecoveryMethod.REBUILD, "--disaster-copy", id="rebuilt from"),
+        pytest.param(SURVIVOR_IN_A_BOX, RecoveryMethod.RESTORE, "--disaster-copy", id="restored"),
+        pytest.param(
+            serving(*WHOLE, node(3, FULL, **BOX), third=MemberVerdict.DAMAGED),
+            RecoveryMethod.REPLACE,
+            REPLACE_CONTAINER,
+            id="replaced",
+        ),
+        pytest.param(seen(down(1, **BOX)), RecoveryMethod.START, "docker restart cp1", id="started"),
+    ],
+)
 def test_container_with_data_is_neither_wiped_nor_rebooted(
     assessment: Assessment, wanted: RecoveryMethod, remedy: str
 ) -> None:
@@ -236,16 +237,16 @@ def test_all_wiped_is_restored_on_one_node_and_followed_on_the_others() -> None:
     assert [member.name for member in made.expected.members] == ["cp2"]
 
 
-TARGETS = {
-    "by numbers, not by texts": ((node(10), node(9), node(2)), 9),
-    "of two": ((node(3), node(2)), 3),
-    "of one": ((node(7),), 7),
-    "whatever room the lowest has": ((node(1, free=LITTLE), node(2), node(3)), 2),
-    "the next where it has no room": ((node(1), node(2, free=LITTLE), node(3)), 3),
-}
-
-
-@rows("looks, first", TARGETS)
+@pytest.mark.parametrize(
+    ("looks", "first"),
+    [
+        pytest.param((node(10), node(9), node(2)), 9, id="by numbers, not by texts"),
+        pytest.param((node(3), node(2)), 3, id="of two"),
+        pytest.param((node(7),), 7, id="of one"),
+        pytest.param((node(1, free=LITTLE), node(2), node(3)), 2, id="whatever room the lowest has"),
+        pytest.param((node(1), node(2, free=LITTLE), node(3)), 3, id="the next where it has no room"),
+    ],
+)
 def test_cluster_begins_on_the_second_lowest_address(looks: tuple[NodeInspection, ...], first: int) -> None:
     """Nodes that join ask for their promotion from the lowest address on, and wait at each without an etcd."""
     assert [step.node for step in plan(seen(*looks)).steps if isinstance(step, TalosBootstrap)] == [f"10.0.0.{first}"]

@@ -22,7 +22,6 @@ from etcd_dr.domain.snapshots.verification import (
 )
 from fakes.catalog import catalog_of, snapshot, with_proof
 from fakes.shorthand import at, changed, written
-from rows import rows
 
 FOREIGN_DIGITS = "".join(chr(0x660 + int(digit)) for digit in "20260820")
 """A date in Arabic-Indic digits, which `\\d` matches as well: two folders would carry one name."""
@@ -72,15 +71,15 @@ def test_other_text_names_no_proof(text: str) -> None:
         VerificationName.parse(text)
 
 
-PROOFS = {
-    "a copy that rotted is good no more": ("passed", "failed", "20T01", "failed"),
-    "a copy that was repaired is good again": ("failed", "passed", "20T01", "passed"),
-    "an inconclusive answer hides no conclusive one": ("passed", "inconclusive", "21", "passed"),
-    "of two at one moment the failed one counts": ("passed", "failed", "20", "failed"),
-}
-
-
-@rows("first, second, when, counts", PROOFS)
+@pytest.mark.parametrize(
+    ("first", "second", "when", "counts"),
+    [
+        pytest.param("passed", "failed", "20T01", "failed", id="a copy that rotted is good no more"),
+        pytest.param("failed", "passed", "20T01", "passed", id="a copy that was repaired is good again"),
+        pytest.param("passed", "inconclusive", "21", "passed", id="an inconclusive answer hides no conclusive one"),
+        pytest.param("passed", "failed", "20", "failed", id="of two at one moment the failed one counts"),
+    ],
+)
 def test_proof_that_counts_in_whichever_order_they_are_listed(first: str, second: str, when: str, counts: str) -> None:
     [one] = snapshot(at("20"), state="stored").verifications
     proofs = (
@@ -188,17 +187,17 @@ def test_highest_revision_of_each_cluster_outlives_newer_snapshots_until_a_perso
 
 
 # Store, when its first snapshot was last read, the share of a day, and which are read on 20 August at 03:17.
-TURNS = {
-    "those that nobody looked at for longest": ("07-21..19", "", 0.1, "07-21..07-23"),
-    "the age of the proof counts, not that of the snapshot": ("10..19", "18", 0.2, "11..12"),
-    "a second run of a day takes what is left of the share": ("10..19", "20T02", 0.2, "11"),
-    "what is known to be damaged is not asked again": ("01,damaged", "", 1, ""),
-    "one that nobody ever read back comes first": ("11..19 19T03,unproven", "", 0.1, "19T03"),
-    "one that was read back an hour ago is left alone": ("20T02", "", 1, ""),
-}
+TURNS = [
+    pytest.param("07-21..19", "", 0.1, "07-21..07-23", id="those that nobody looked at for longest"),
+    pytest.param("10..19", "18", 0.2, "11..12", id="the age of the proof counts, not that of the snapshot"),
+    pytest.param("10..19", "20T02", 0.2, "11", id="a second run of a day takes what is left of the share"),
+    pytest.param("01,damaged", "", 1, "", id="what is known to be damaged is not asked again"),
+    pytest.param("11..19 19T03,unproven", "", 0.1, "19T03", id="one that nobody ever read back comes first"),
+    pytest.param("20T02", "", 1, "", id="one that was read back an hour ago is left alone"),
+]
 
 
-@rows("store, read_at, fraction, chosen", TURNS)
+@pytest.mark.parametrize(("store", "read_at", "fraction", "chosen"), TURNS)
 def test_which_are_verified_again_today(store: str, read_at: str, fraction: float, chosen: str) -> None:
     first, *others = written(store)
     first = with_proof(first, VerificationLevel.STORED, at=at(read_at)) if read_at else first

@@ -6,6 +6,8 @@ import re
 from datetime import timedelta
 from typing import Any
 
+import pytest
+
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
@@ -18,7 +20,6 @@ from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalog import snapshot
 from fakes.clock import MORNING
-from rows import rows
 
 DIGEST = Digest.of_sha256(b"0" * 32)
 AGE = (StageFacts(name="age", parameters={"recipients": ("age1alice",)}),)
@@ -50,32 +51,40 @@ GROWING = [{"live_keys": 2000}, {"live_keys": 3000}]
 LONG_AGO = [{**ALL, **voters(3)[0], "at": "2026-06-01"}, {**voters(1)[0], "at": "2026-08-01"}]
 # Snapshots, the oldest first; the code that is told, and a pattern for its severity, summary and next step, in which
 # {0} is the id of the oldest.
-CHANGES = {
-    "a key is no longer kept": ([ALL, ALL, ONE], "companions.fewer", f"^warning .*{PKI[1]}.*\n.*\n.* pin {{1}}"),
-    "the key of another node": ([files(f"{node}/etc/kubernetes/pki/sa.key") for node in ("cp1", "cp4")], "", ""),
-    "a renewed certificate": ([files(f"cp1/kubelet-client-2026-08-{day}.pem") for day in ("01", "20")], "", ""),
-    "more files than before": ([ONE, ALL], "", ""),
-    "what could not be read is a reason of its own": ([ALL, files(PKI[0], missing=PKI[1:])], "", ""),
-    "one member is left": (voters(3, 1, 1), "members.fewer", ""),
-    "two members are left": (voters(3, 2, 2), "members.fewer", ""),
-    "scaled down": (voters(5, 3, 3), "", ""),
-    "a member is being replaced": (voters(3, 3, 2), "", ""),
-    "always one member": (voters(1, 1, 1), "", ""),
-    "members are not known": (voters(3, 0, 0), "", ""),
-    "set up again": ([*GROWING, {"live_keys": 40, "cluster_id": "aa"}], "cluster.began_anew", "\n.*{1}"),
-    "recovered": ([*GROWING, {"live_keys": 2900, "cluster_id": "aa"}], "", ""),
-    "the login was switched off": ([LOGIN, {}], "auth.switched_off", ""),
-    "the login was switched on": ([{}, LOGIN], "", ""),
-    "encryption was switched on": ([{}, ENCRYPTED], "", ""),
-    "one in clear among encrypted ones": ([{}, ENCRYPTED, {}, ENCRYPTED], "encryption.off", "^.*{2}"),
-    "an alarm is still raised after a restore": ([{"alarms": ("NOSPACE:1",)}], "snapshot.alarm", "^info"),
-    "an alarm for corruption": ([{"alarms": ("CORRUPT:1",)}], "snapshot.alarm", "^warning"),
-    "an alarm that is over": ([{"alarms": ("NOSPACE:1",)}, {}], "", ""),
-    "nobody can acknowledge it, so it ends by itself": ([*LONG_AGO, *voters(1)], "", ""),
-}
+CHANGES = [
+    pytest.param(
+        [ALL, ALL, ONE], "companions.fewer", f"^warning .*{PKI[1]}.*\n.*\n.* pin {{1}}", id="a key is no longer kept"
+    ),
+    pytest.param(
+        [files(f"{node}/etc/kubernetes/pki/sa.key") for node in ("cp1", "cp4")], "", "", id="the key of another node"
+    ),
+    pytest.param(
+        [files(f"cp1/kubelet-client-2026-08-{day}.pem") for day in ("01", "20")], "", "", id="a renewed certificate"
+    ),
+    pytest.param([ONE, ALL], "", "", id="more files than before"),
+    pytest.param([ALL, files(PKI[0], missing=PKI[1:])], "", "", id="what could not be read is a reason of its own"),
+    pytest.param(voters(3, 1, 1), "members.fewer", "", id="one member is left"),
+    pytest.param(voters(3, 2, 2), "members.fewer", "", id="two members are left"),
+    pytest.param(voters(5, 3, 3), "", "", id="scaled down"),
+    pytest.param(voters(3, 3, 2), "", "", id="a member is being replaced"),
+    pytest.param(voters(1, 1, 1), "", "", id="always one member"),
+    pytest.param(voters(3, 0, 0), "", "", id="members are not known"),
+    pytest.param([*GROWING, {"live_keys": 40, "cluster_id": "aa"}], "cluster.began_anew", "\n.*{1}", id="set up again"),
+    pytest.param([*GROWING, {"live_keys": 2900, "cluster_id": "aa"}], "", "", id="recovered"),
+    pytest.param([LOGIN, {}], "auth.switched_off", "", id="the login was switched off"),
+    pytest.param([{}, LOGIN], "", "", id="the login was switched on"),
+    pytest.param([{}, ENCRYPTED], "", "", id="encryption was switched on"),
+    pytest.param([{}, ENCRYPTED, {}, ENCRYPTED], "encryption.off", "^.*{2}", id="one in clear among encrypted ones"),
+    pytest.param(
+        [{"alarms": ("NOSPACE:1",)}], "snapshot.alarm", "^info", id="an alarm is still raised after a restore"
+    ),
+    pytest.param([{"alarms": ("CORRUPT:1",)}], "snapshot.alarm", "^warning", id="an alarm for corruption"),
+    pytest.param([{"alarms": ("NOSPACE:1",)}, {}], "", "", id="an alarm that is over"),
+    pytest.param([*LONG_AGO, *voters(1)], "", "", id="nobody can acknowledge it, so it ends by itself"),
+]
 
 
-@rows("facts, code, said", CHANGES)
+@pytest.mark.parametrize(("facts", "code", "said"), CHANGES)
 def test_change_between_snapshots_is_told(facts: list[dict[str, Any]], code: str, said: str) -> None:
     snapshots = tuple(taken(number, **each) for number, each in enumerate(facts))
 

@@ -31,7 +31,6 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged
 from fakes.catalog import catalog_of, moment, snapshot
 from fakes.shorthand import changed, companions
-from rows import rows
 
 LIMITS = CompanionLimits()
 CA = CompanionFile("m1/etc/kubernetes/pki/ca.key", 0o600, b"secret")
@@ -76,22 +75,22 @@ def archive(*names: str, kind: bytes = tarfile.REGTYPE, link: str = "") -> bytes
     return buffer.getvalue()
 
 
-HOSTILE = {
-    "absolute": archive("/etc/passwd"),
-    "climbing": archive("m1/../../etc/passwd"),
-    "symlink": archive("m1/a", kind=tarfile.SYMTYPE, link="/etc/passwd"),
-    "hardlink": archive("m1/a", kind=tarfile.LNKTYPE, link="m1/b"),
-    "device": archive("m1/a", kind=tarfile.CHRTYPE),
-    "pipe": archive("m1/a", kind=tarfile.FIFOTYPE),
-    "directory": archive("m1/a", kind=tarfile.DIRTYPE),
-    "twice": archive("m1/a", "m1/a"),
-    "cut": pack([CA])[:600],
-    "noise": b"not a tar archive" * 100,
-    "edited": pack([CA, CRT]).replace(b"m1/etc", b"../etc"),
-}
-
-
-@rows("body", HOSTILE)
+@pytest.mark.parametrize(
+    "body",
+    [
+        pytest.param(archive("/etc/passwd"), id="absolute"),
+        pytest.param(archive("m1/../../etc/passwd"), id="climbing"),
+        pytest.param(archive("m1/a", kind=tarfile.SYMTYPE, link="/etc/passwd"), id="symlink"),
+        pytest.param(archive("m1/a", kind=tarfile.LNKTYPE, link="m1/b"), id="hardlink"),
+        pytest.param(archive("m1/a", kind=tarfile.CHRTYPE), id="device"),
+        pytest.param(archive("m1/a", kind=tarfile.FIFOTYPE), id="pipe"),
+        pytest.param(archive("m1/a", kind=tarfile.DIRTYPE), id="directory"),
+        pytest.param(archive("m1/a", "m1/a"), id="twice"),
+        pytest.param(pack([CA])[:600], id="cut"),
+        pytest.param(b"not a tar archive" * 100, id="noise"),
+        pytest.param(pack([CA, CRT]).replace(b"m1/etc", b"../etc"), id="edited"),
+    ],
+)
 def test_hostile_archive_is_refused_whole(body: bytes) -> None:
     with pytest.raises(SnapshotDamaged):
         unpack(body, subject="s3://bucket/companions", limits=LIMITS)
@@ -143,18 +142,20 @@ def trial(name: str, opened: int, *, is_in_use: bool = False) -> KeyFileTrial:
     return KeyFileTrial(name=name, tried=5, opened=opened, problem="has no key aescbc key1", is_in_use=is_in_use)
 
 
-KEY_FILES = {
-    "none": ([], None),
-    "right": ([trial(CP1, 5), trial(CP2, 5)], None),
-    "wrong": ([trial(CP1, 0), trial(CP2, 0)], ((CP1, CP2), True)),
-    "one node": ([trial(CP1, 5), trial(CP2, 4)], ((CP2,), False)),
-    "old copy": ([trial(CP1, 5), trial(f"{CP1}.old", 0)], None),
-    "overwritten beside its copy": ([trial(CP1, 0, is_in_use=True), trial(f"{CP1}.old", 5)], ((CP1,), False)),
-    "forged": ([trial("../\n", 0)], (("../\n",), True)),
-}
-
-
-@rows("trials, wrong", KEY_FILES)
+@pytest.mark.parametrize(
+    ("trials", "wrong"),
+    [
+        pytest.param([], None, id="none"),
+        pytest.param([trial(CP1, 5), trial(CP2, 5)], None, id="right"),
+        pytest.param([trial(CP1, 0), trial(CP2, 0)], ((CP1, CP2), True), id="wrong"),
+        pytest.param([trial(CP1, 5), trial(CP2, 4)], ((CP2,), False), id="one node"),
+        pytest.param([trial(CP1, 5), trial(f"{CP1}.old", 0)], None, id="old copy"),
+        pytest.param(
+            [trial(CP1, 0, is_in_use=True), trial(f"{CP1}.old", 5)], ((CP1,), False), id="overwritten beside its copy"
+        ),
+        pytest.param([trial("../\n", 0)], (("../\n",), True), id="forged"),
+    ],
+)
 def test_key_file_of_each_node_is_judged(trials: list[KeyFileTrial], wrong: object) -> None:
     """The one that the API server is started with, where that is known; else one that opens everything is enough."""
     closed = find_key_file_problem(trials)

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients, needed_keys
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from fakes.catalog import snapshot
 from fakes.shorthand import changed, companions
-from rows import rows
 
 
 def encrypted(*recipients: str) -> tuple[StageFacts, ...]:
@@ -33,23 +34,37 @@ def next_to(*recipients: str) -> AvailableKeys:
     return AvailableKeys(next_recipients=frozenset(recipients))
 
 
-NEEDED = {
-    "the old key must stay": ("old old new", at_hand("new"), [("old", 2, False, "2026-08-20 01:00")]),
-    "both are at hand": ("old new", at_hand("old", "new"), []),
-    "a backup key opens all": ("old+backup new+backup", at_hand("backup"), []),
-    "a backup key elsewhere": ("old+backup new+backup", at_hand(), []),
-    "one in clear needs none": ("clear new", at_hand("new"), []),
-    "all in clear": ("clear clear", at_hand("new"), []),
-    "an operator with one key in use": ("only", at_hand(), []),
-    "an operator cannot say that one is missing": ("old new", at_hand(), [("old", 1, None, "")]),
-    "changed recipients are the key in use": ("old old", next_to("new"), [("old", 2, None, "encryption.recipients")]),
-    "changed recipients that keep one": ("old+backup", next_to("new", "backup"), []),
-    "a mute file may be it": ("old new", at_hand("new", untold=("/stick",)), [("old", 1, None, "/stick")]),
-    "the fewest are named": ("old+bob old eve new", at_hand("new"), [("old", 2, False, ""), ("eve", 1, False, "")]),
-}
-
-
-@rows("store, keys, expected", NEEDED)
+@pytest.mark.parametrize(
+    ("store", "keys", "expected"),
+    [
+        pytest.param(
+            "old old new", at_hand("new"), [("old", 2, False, "2026-08-20 01:00")], id="the old key must stay"
+        ),
+        pytest.param("old new", at_hand("old", "new"), [], id="both are at hand"),
+        pytest.param("old+backup new+backup", at_hand("backup"), [], id="a backup key opens all"),
+        pytest.param("old+backup new+backup", at_hand(), [], id="a backup key elsewhere"),
+        pytest.param("clear new", at_hand("new"), [], id="one in clear needs none"),
+        pytest.param("clear clear", at_hand("new"), [], id="all in clear"),
+        pytest.param("only", at_hand(), [], id="an operator with one key in use"),
+        pytest.param("old new", at_hand(), [("old", 1, None, "")], id="an operator cannot say that one is missing"),
+        pytest.param(
+            "old old",
+            next_to("new"),
+            [("old", 2, None, "encryption.recipients")],
+            id="changed recipients are the key in use",
+        ),
+        pytest.param("old+backup", next_to("new", "backup"), [], id="changed recipients that keep one"),
+        pytest.param(
+            "old new", at_hand("new", untold=("/stick",)), [("old", 1, None, "/stick")], id="a mute file may be it"
+        ),
+        pytest.param(
+            "old+bob old eve new",
+            at_hand("new"),
+            [("old", 2, False, ""), ("eve", 1, False, "")],
+            id="the fewest are named",
+        ),
+    ],
+)
 def test_keys_that_are_needed(
     store: str, keys: AvailableKeys, expected: list[tuple[str, int, bool | None, str]]
 ) -> None:
@@ -76,16 +91,16 @@ def test_companions_need_their_key_and_a_snapshot_without_data_needs_none() -> N
 
 
 # Columns: the recipients in the snapshot's manifest, the user's identities, and the derived recipients.
-DERIVED = {
-    "the identity that decrypts the snapshot": ("mine", at_hand("mine", "other"), ("mine",)),
-    "a key that was added to the manifest is not used": ("mine+forged", at_hand("mine"), ("mine",)),
-    "the identity, even if the manifest does not list it": ("forged", at_hand("mine"), ("mine",)),
-    "the identity, if the snapshot is unencrypted": ("clear", at_hand("mine"), ("mine",)),
-    "the manifest's recipients, if no identity is known": ("a+b", at_hand(), ("a", "b")),
-    "none, if nothing is known": ("clear", at_hand(), ()),
-}
+DERIVED = [
+    pytest.param("mine", at_hand("mine", "other"), ("mine",), id="the identity that decrypts the snapshot"),
+    pytest.param("mine+forged", at_hand("mine"), ("mine",), id="a key that was added to the manifest is not used"),
+    pytest.param("forged", at_hand("mine"), ("mine",), id="the identity, even if the manifest does not list it"),
+    pytest.param("clear", at_hand("mine"), ("mine",), id="the identity, if the snapshot is unencrypted"),
+    pytest.param("a+b", at_hand(), ("a", "b"), id="the manifest's recipients, if no identity is known"),
+    pytest.param("clear", at_hand(), (), id="none, if nothing is known"),
+]
 
 
-@rows("stored, keys, expected", DERIVED)
+@pytest.mark.parametrize(("stored", "keys", "expected"), DERIVED)
 def test_recipients_are_derived(stored, keys, expected):
     assert derive_recipients(keys, *kept(stored)) == expected

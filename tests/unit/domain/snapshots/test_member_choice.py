@@ -10,7 +10,6 @@ import pytest
 from etcd_dr.domain.cluster import Member, MemberStatus
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, ObservedMember, choose_member, choose_witnesses
 from etcd_dr.errors import Failure
-from rows import rows
 
 CLUSTER, LEADER = 0xC1, 1
 
@@ -46,26 +45,32 @@ def names(choice: MemberChoice) -> str:
 
 
 # The members, who may serve in which order, and words of the reason against the one that may not.
-SERVING = {
-    "learner, followers as configured, leader": ([M1, M3, M2, LEARNER], "m4 m3 m2 m1", ""),
-    "not one that lacks an acknowledged write": ([M1, member(2, revision=99), M3], "m3 m1", "99"),
-    "one that served a read has caught up": ([M1, replace(member(2, revision=99), revision=100)], "m2 m1", ""),
-    "not one with entries to apply": ([M1, member(2, raft_index=5000)], "m1", "4500"),
-    "not the one that an alarm of all calls corrupt": (ALARMED, "m3 m1", "CORRUPT"),
-    "a full database is no reason": ([member(2, errors=("memberID:2 alarm:NOSPACE ",))], "m2", ""),
-    "not one of another cluster": ([M1, member(2, cluster_id=0xBAD)], "m1", "bad"),
-    "two addresses of one member give one try": ([M2, ALIAS], "m2", "https://m2:2379"),
-    "not one that nobody configured": ([M1, replace(M3, is_configured=False)], "m1", ""),
-    "not one that is unreachable": ([M1, DEAD], "m1", "connection refused"),
-    "not a learner whose etcd refuses the call": ([M1, member(4, is_learner=True, version="3.4.27")], "m1", ""),
-    **{
-        f"a learner of {version} is tried": ([M1, member(4, is_learner=True, version=version)], "m4 m1", "")
+SERVING = [
+    pytest.param([M1, M3, M2, LEARNER], "m4 m3 m2 m1", "", id="learner, followers as configured, leader"),
+    pytest.param([M1, member(2, revision=99), M3], "m3 m1", "99", id="not one that lacks an acknowledged write"),
+    pytest.param(
+        [M1, replace(member(2, revision=99), revision=100)], "m2 m1", "", id="one that served a read has caught up"
+    ),
+    pytest.param([M1, member(2, raft_index=5000)], "m1", "4500", id="not one with entries to apply"),
+    pytest.param(ALARMED, "m3 m1", "CORRUPT", id="not the one that an alarm of all calls corrupt"),
+    pytest.param([member(2, errors=("memberID:2 alarm:NOSPACE ",))], "m2", "", id="a full database is no reason"),
+    pytest.param([M1, member(2, cluster_id=0xBAD)], "m1", "bad", id="not one of another cluster"),
+    pytest.param([M2, ALIAS], "m2", "https://m2:2379", id="two addresses of one member give one try"),
+    pytest.param([M1, replace(M3, is_configured=False)], "m1", "", id="not one that nobody configured"),
+    pytest.param([M1, DEAD], "m1", "connection refused", id="not one that is unreachable"),
+    pytest.param(
+        [M1, member(4, is_learner=True, version="3.4.27")], "m1", "", id="not a learner whose etcd refuses the call"
+    ),
+    *[
+        pytest.param(
+            [M1, member(4, is_learner=True, version=version)], "m4 m1", "", id=f"a learner of {version} is tried"
+        )
         for version in ("3.4.28", "3.5.0", "3.6.1", "3.5.0-alpha.1", "odd")
-    },
-}
+    ],
+]
 
 
-@rows("members, serving, reason", SERVING)
+@pytest.mark.parametrize(("members", "serving", "reason"), SERVING)
 def test_who_serves(members: list[ObservedMember], serving: str, reason: str) -> None:
     choice = choose_member(tuple(members), quorum_revision=100, cluster_ids=frozenset({CLUSTER}))
 
@@ -106,23 +111,27 @@ def test_versions_that_may_send_another_file_are_warned_about(version: str) -> N
 
 LARGE, COPY = {"is_large": True}, {"by_copy": True, "wanted": 1, "voter_count": 3}
 # The members, the source, what else is so; who is asked, the last resort, and whether the source alone is too little.
-WITNESSES = {
-    "other followers, the source, at last the leader": ([M1, M2, M3], 2, {}, [3, 2], 1, True),
-    "learners refuse HashKV": ([M1, M2, LEARNER], 4, {"voter_count": 2}, [2], 1, True),
-    "a large database troubles one follower": ([M1, M2, M3], 2, LARGE, [3], None, True),
-    "a large database of a lone follower asks the source": ([M1, M2], 2, LARGE, [2], None, True),
-    "a single member is asked itself": ([M1], 1, {}, [], 1, False),
-    "an alias is no second opinion": ([M2, M3, replace(M3, endpoint=ALIAS.endpoint)], 2, {}, [3, 2], None, True),
-    "members of another cluster are not asked": ([M2, member(3, cluster_id=0xBAD)], 2, {}, [2], None, True),
-    "an imported file needs whoever answers": ([M2], None, {}, [2], None, True),
-    "a copy is taken of another member": ([M1, M2, M3], 2, COPY, [3], 1, True),
-    "a copy of the source is no witness": ([M2], 2, COPY, [], None, True),
-    "nor is one of a member without an id": ([member(0)], 0, COPY, [], None, True),
-    "nor any where the source is unknown": ([M3], None, COPY, [], None, True),
-}
+WITNESSES = [
+    pytest.param([M1, M2, M3], 2, {}, [3, 2], 1, True, id="other followers, the source, at last the leader"),
+    pytest.param([M1, M2, LEARNER], 4, {"voter_count": 2}, [2], 1, True, id="learners refuse HashKV"),
+    pytest.param([M1, M2, M3], 2, LARGE, [3], None, True, id="a large database troubles one follower"),
+    pytest.param([M1, M2], 2, LARGE, [2], None, True, id="a large database of a lone follower asks the source"),
+    pytest.param([M1], 1, {}, [], 1, False, id="a single member is asked itself"),
+    pytest.param(
+        [M2, M3, replace(M3, endpoint=ALIAS.endpoint)], 2, {}, [3, 2], None, True, id="an alias is no second opinion"
+    ),
+    pytest.param(
+        [M2, member(3, cluster_id=0xBAD)], 2, {}, [2], None, True, id="members of another cluster are not asked"
+    ),
+    pytest.param([M2], None, {}, [2], None, True, id="an imported file needs whoever answers"),
+    pytest.param([M1, M2, M3], 2, COPY, [3], 1, True, id="a copy is taken of another member"),
+    pytest.param([M2], 2, COPY, [], None, True, id="a copy of the source is no witness"),
+    pytest.param([member(0)], 0, COPY, [], None, True, id="nor is one of a member without an id"),
+    pytest.param([M3], None, COPY, [], None, True, id="nor any where the source is unknown"),
+]
 
 
-@rows("members, source, more, asked, last, needs_another", WITNESSES)
+@pytest.mark.parametrize(("members", "source", "more", "asked", "last", "needs_another"), WITNESSES)
 def test_who_witnesses(
     members: list[ObservedMember],
     source: int | None,

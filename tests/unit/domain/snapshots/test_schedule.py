@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from etcd_dr.domain.snapshots.schedule import CronSchedule, next_run, retry_delay
 from etcd_dr.operator.scheduler import CronSlotTrigger, StaggeredTrigger
 from fakes.catalog import moment
-from rows import rows
 
 MINUTE = timedelta(minutes=1)
 
@@ -34,22 +33,42 @@ def fire_times(trigger: CronSlotTrigger | StaggeredTrigger, start: datetime, cou
 
 HOURLY, NIGHTLY = schedule("0 * * * *"), schedule("30 2 * * *", "Europe/Berlin")
 MONDAY = "11-16T12:00"
-SLOTS = {
-    "0 is Sunday, which APScheduler takes for Monday": (schedule("0 0 * * 0"), MONDAY, "11-22T00:00 11-29T00:00"),
-    "so is 7": (schedule("0 0 * * 7"), MONDAY, "11-22T00:00 11-29T00:00"),
-    "working days": (schedule("0 0 * * 1-5"), MONDAY, "11-17T00:00 11-18T00:00 11-19T00:00 11-20T00:00 11-23T00:00"),
-    "day of the month or of the week": (schedule("0 0 20 * 0"), MONDAY, "11-20T00:00 11-22T00:00 11-29T00:00"),
-    "one that comes twice in autumn fires once": (NIGHTLY, "10-24T12:00", "10-25T00:30 10-26T01:30 10-27T01:30"),
-    "one that is skipped in spring fires": (NIGHTLY, "03-28T12:00", "03-29T01:00 03-30T00:30"),
-    "wildcards run through both hours": (
-        schedule("*/30 * * * *", "Europe/Berlin"),
-        "10-24T23:20",
-        "10-24T23:30 10-25T00:00 10-25T00:30 10-25T01:00 10-25T01:30 10-25T02:00",
-    ),
-}
 
 
-@rows("cron, start, slots", SLOTS)
+@pytest.mark.parametrize(
+    ("cron", "start", "slots"),
+    [
+        pytest.param(
+            schedule("0 0 * * 0"),
+            MONDAY,
+            "11-22T00:00 11-29T00:00",
+            id="0 is Sunday, which APScheduler takes for Monday",
+        ),
+        pytest.param(schedule("0 0 * * 7"), MONDAY, "11-22T00:00 11-29T00:00", id="so is 7"),
+        pytest.param(
+            schedule("0 0 * * 1-5"),
+            MONDAY,
+            "11-17T00:00 11-18T00:00 11-19T00:00 11-20T00:00 11-23T00:00",
+            id="working days",
+        ),
+        pytest.param(
+            schedule("0 0 20 * 0"), MONDAY, "11-20T00:00 11-22T00:00 11-29T00:00", id="day of the month or of the week"
+        ),
+        pytest.param(
+            NIGHTLY,
+            "10-24T12:00",
+            "10-25T00:30 10-26T01:30 10-27T01:30",
+            id="one that comes twice in autumn fires once",
+        ),
+        pytest.param(NIGHTLY, "03-28T12:00", "03-29T01:00 03-30T00:30", id="one that is skipped in spring fires"),
+        pytest.param(
+            schedule("*/30 * * * *", "Europe/Berlin"),
+            "10-24T23:20",
+            "10-24T23:30 10-25T00:00 10-25T00:30 10-25T01:00 10-25T01:30 10-25T02:00",
+            id="wildcards run through both hours",
+        ),
+    ],
+)
 def test_slots_in_utc(cron: CronSchedule, start: str, slots: str) -> None:
     expected = [at(slot) for slot in slots.split()]
 
@@ -84,15 +103,15 @@ def test_slots_are_neighbours_over_every_change_of_the_clock(cron: CronSchedule,
         assert last <= now < cron.next_after(now) == cron.next_after(last)
 
 
-RUNS = {
-    "a fulfilled slot is not repeated": (at("11-22T03:00:20"), "11-22T04:00", False),
-    "missed slots are made up for once": (at("11-21T22:00:05"), "11-22T03:00", True),
-    "an empty store is due at once": (None, "11-22T03:00", True),
-    "a snapshot from the future stops nothing": (moment("2031-01-01"), "11-22T04:00", False),
-}
-
-
-@rows("newest, slot, is_due", RUNS)
+@pytest.mark.parametrize(
+    ("newest", "slot", "is_due"),
+    [
+        pytest.param(at("11-22T03:00:20"), "11-22T04:00", False, id="a fulfilled slot is not repeated"),
+        pytest.param(at("11-21T22:00:05"), "11-22T03:00", True, id="missed slots are made up for once"),
+        pytest.param(None, "11-22T03:00", True, id="an empty store is due at once"),
+        pytest.param(moment("2031-01-01"), "11-22T04:00", False, id="a snapshot from the future stops nothing"),
+    ],
+)
 def test_next_run_at_ten_past_three(newest: datetime | None, slot: str, is_due: bool) -> None:
     run = next_run(HOURLY, newest_taken_at=newest, now=at("11-22T03:10"))
 

@@ -60,52 +60,71 @@ def asked(question: str | int) -> Selector:
 
 
 # Store, question, which one, and whether it is the very time or revision.
-FOUND = {
-    **{
-        f"an id, or how its time or token begins: {text}": (THREE, text, 0, True)
+FOUND = [
+    *[
+        pytest.param(THREE, text, 0, True, id=f"an id, or how its time or token begins: {text}")
         for text in (*BY_TIME, "9f2c41d07b6a", "9f2c4", "9F2C4", "  9f2c4  ")
-    },
-    "latest is the newest whatever its state": (THREE, "latest", 2, True),
-    "latest-verified passes over a damaged one": (THREE, "latest-verified", 1, True),
-    "latest-verified passes over one whose data is gone": ("19 20,lost", "latest-verified", 0, True),
-    "latest-verified passes over one whose data is cut off": ("19 20,cut", "latest-verified", 0, True),
-    "the very time": (THREE, "at 19", 1, True),
-    "never one from after the time": (THREE, "at 19T23:59:59", 1, False),
-    "a second before the middle one": (THREE, "at 18T23:59:59", 0, False),
-    "a time after all": (THREE, "at 2030-01-01", 2, False),
-    "the very revision": (THREE, 200, 1, True),
-    "the very revision of the newest": (THREE, 300, 2, True),
-    "never one from above the revision": (THREE, 299, 1, False),
-    "a revision above all": (THREE, 9999, 2, False),
-    "of two with one revision the later, which has the later leases": ("19,revision=7 20,revision=7", 7, 1, True),
-    "a revision that a recovery skipped": (RAISED, 500_000, 0, False),
-    **{
-        f"revision {revision} was written once, never in the abandoned history, {how}": (
+    ],
+    pytest.param(THREE, "latest", 2, True, id="latest is the newest whatever its state"),
+    pytest.param(THREE, "latest-verified", 1, True, id="latest-verified passes over a damaged one"),
+    pytest.param("19 20,lost", "latest-verified", 0, True, id="latest-verified passes over one whose data is gone"),
+    pytest.param("19 20,cut", "latest-verified", 0, True, id="latest-verified passes over one whose data is cut off"),
+    pytest.param(THREE, "at 19", 1, True, id="the very time"),
+    pytest.param(THREE, "at 19T23:59:59", 1, False, id="never one from after the time"),
+    pytest.param(THREE, "at 18T23:59:59", 0, False, id="a second before the middle one"),
+    pytest.param(THREE, "at 2030-01-01", 2, False, id="a time after all"),
+    pytest.param(THREE, 200, 1, True, id="the very revision"),
+    pytest.param(THREE, 300, 2, True, id="the very revision of the newest"),
+    pytest.param(THREE, 299, 1, False, id="never one from above the revision"),
+    pytest.param(THREE, 9999, 2, False, id="a revision above all"),
+    pytest.param(
+        "19,revision=7 20,revision=7", 7, 1, True, id="of two with one revision the later, which has the later leases"
+    ),
+    pytest.param(RAISED, 500_000, 0, False, id="a revision that a recovery skipped"),
+    *[
+        pytest.param(
             store,
             revision,
             which,
             is_exact,
+            id=f"revision {revision} was written once, never in the abandoned history, {how}",
         )
         for how, store in BOTH_IDS.items()
         for revision, which, is_exact in ((100, 0, True), (200, 1, True), (305, 1, False), (320, 3, False))
-    },
-}
+    ],
+]
 # Store, question, the error, the snapshots that it names, and words of its next step.
-REFUSED = {
-    "an ambiguous beginning lists its candidates": (THREE, "9f2c", SnapshotAmbiguous, [0, 1], ""),
-    "no match names what is alike": (THREE, "20260819T040000Z", SnapshotNotFound, [1], "snapshot list --cluster prod"),
-    "an unproven one is worth a proof": ("20,unproven", "latest-verified", SnapshotNotFound, [0], "snapshot verify"),
-    "a damaged one is not worth a proof": ("20,damaged", "latest-verified", SnapshotNotFound, [0], "snapshot save"),
-    "a time before all names the oldest": (THREE, "at 17T23:59:59", SnapshotNotFound, [0], ""),
-    "a revision below all names the lowest": (THREE, 99, SnapshotNotFound, [0], ""),
-    **{
-        f"an empty store has no {question}": ("", question, SnapshotNotFound, [], "")
+REFUSED = [
+    pytest.param(THREE, "9f2c", SnapshotAmbiguous, [0, 1], "", id="an ambiguous beginning lists its candidates"),
+    pytest.param(
+        THREE,
+        "20260819T040000Z",
+        SnapshotNotFound,
+        [1],
+        "snapshot list --cluster prod",
+        id="no match names what is alike",
+    ),
+    pytest.param(
+        "20,unproven",
+        "latest-verified",
+        SnapshotNotFound,
+        [0],
+        "snapshot verify",
+        id="an unproven one is worth a proof",
+    ),
+    pytest.param(
+        "20,damaged", "latest-verified", SnapshotNotFound, [0], "snapshot save", id="a damaged one is not worth a proof"
+    ),
+    pytest.param(THREE, "at 17T23:59:59", SnapshotNotFound, [0], "", id="a time before all names the oldest"),
+    pytest.param(THREE, 99, SnapshotNotFound, [0], "", id="a revision below all names the lowest"),
+    *[
+        pytest.param("", question, SnapshotNotFound, [], "", id=f"an empty store has no {question}")
         for question in ("latest", "latest-verified", "9f2c", 9, "at 01")
-    },
-}
+    ],
+]
 
 
-@rows("store, question, which, is_exact", FOUND)
+@pytest.mark.parametrize(("store", "question", "which", "is_exact"), FOUND)
 def test_snapshot_is_found(store: str, question: str | int, which: int, is_exact: bool) -> None:
     catalog = catalog_of(*written(store))
 
@@ -114,7 +133,7 @@ def test_snapshot_is_found(store: str, question: str | int, which: int, is_exact
     assert (selection.snapshot, selection.is_exact) == (catalog.snapshots[which], is_exact)
 
 
-@rows("store, question, kind, named, step", REFUSED)
+@pytest.mark.parametrize(("store", "question", "kind", "named", "step"), REFUSED)
 def test_nothing_is_guessed(
     store: str, question: str | int, kind: type[EtcdDrError], named: list[int], step: str
 ) -> None:

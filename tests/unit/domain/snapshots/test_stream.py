@@ -13,7 +13,6 @@ from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.stream import CheckedStream, StreamCheck
 from etcd_dr.errors import StreamBroken
 from fakes.etcd_database import EtcdDatabase
-from rows import rows
 
 DATA = EtcdDatabase.of_keys(50).to_bytes()
 TRAILER = hashlib.sha256(DATA).digest()
@@ -102,16 +101,20 @@ def test_announcement_that_disagrees_with_the_count_is_refused(off_by: int) -> N
     assert refusal(messages)["received_bytes"] == 6 * 4096
 
 
-WRONG_ENDS = {
-    "empty messages without end": ([*announced(), *[(b"", 0)] * 200], ALL_OF_IT),
-    "a longer trailer": ([*announced(), (b"x", 0)], ALL_OF_IT),
-    "no trailer": (announced(trailer=b""), ALL_OF_IT),
-    "a shorter trailer": (announced(trailer=TRAILER[:31]), ALL_OF_IT),
-    "more data": ([(DATA[:20480], 4096), (DATA[20480:28672], 0)], {"received_bytes": 28672, "announced_bytes": 24576}),
-}
-
-
-@rows("messages, counted", WRONG_ENDS)
+@pytest.mark.parametrize(
+    ("messages", "counted"),
+    [
+        pytest.param([*announced(), *[(b"", 0)] * 200], ALL_OF_IT, id="empty messages without end"),
+        pytest.param([*announced(), (b"x", 0)], ALL_OF_IT, id="a longer trailer"),
+        pytest.param(announced(trailer=b""), ALL_OF_IT, id="no trailer"),
+        pytest.param(announced(trailer=TRAILER[:31]), ALL_OF_IT, id="a shorter trailer"),
+        pytest.param(
+            [(DATA[:20480], 4096), (DATA[20480:28672], 0)],
+            {"received_bytes": 28672, "announced_bytes": 24576},
+            id="more data",
+        ),
+    ],
+)
 def test_stream_that_ends_otherwise_than_announced_is_refused(messages: Messages, counted: dict[str, int]) -> None:
     assert refusal(messages) == counted
 

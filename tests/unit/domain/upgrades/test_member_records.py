@@ -30,7 +30,6 @@ from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.domain.write_ahead_log import parse_wal_file
 from etcd_dr.errors import Cancelled, NodeFault
 from fakes.member_log import MemberLogFile, put
-from rows import rows
 
 OWN = {"0": {"members": {"1": {"attributes": "{}"}, "8e9e05c52164694d": {}}, "version": "3.5.0"}}
 """What every store has: etcd's own members and version. A mapping is a directory."""
@@ -74,39 +73,43 @@ def test_raft_snapshot_of_37_has_no_store() -> None:
     assert (found.members, found.user_paths) == (None, ())
 
 
-CONTENTS = {
-    "none": ({}, ()),
-    "an empty root": ({"1": {}}, ()),
-    "keys": ({"1": {"skydns": {"com": {}}, "flag": "on"}}, ("/skydns", "/flag")),
-    "only the first few": ({"1": {f"k{number}": "" for number in range(9)}}, ("/k0", "/k1", "/k2", "/k3", "/k4")),
-    "users are gone": ({"2": {"users": {}, "roles": {}, "enabled": "false"}}, ()),
-    "users": ({"2": {"users": {"root": "{}"}, "roles": {}}}, ("/2/users",)),
-    "another root": ({"3": {"old": "x"}}, ("/3/old",)),
-}
-
-
-@rows("content, named", CONTENTS)
+@pytest.mark.parametrize(
+    ("content", "named"),
+    [
+        pytest.param({}, (), id="none"),
+        pytest.param({"1": {}}, (), id="an empty root"),
+        pytest.param({"1": {"skydns": {"com": {}}, "flag": "on"}}, ("/skydns", "/flag"), id="keys"),
+        pytest.param(
+            {"1": {f"k{number}": "" for number in range(9)}},
+            ("/k0", "/k1", "/k2", "/k3", "/k4"),
+            id="only the first few",
+        ),
+        pytest.param({"2": {"users": {}, "roles": {}, "enabled": "false"}}, (), id="users are gone"),
+        pytest.param({"2": {"users": {"root": "{}"}, "roles": {}}}, ("/2/users",), id="users"),
+        pytest.param({"3": {"old": "x"}}, ("/3/old",), id="another root"),
+    ],
+)
 def test_content_of_users_is_named(content: Mapping[str, object], named: tuple[str, ...]) -> None:
     """3.6 does not start with any of it. The paths are those that the v2 API takes."""
     assert read_raft_snapshot(snapshot(store({**OWN, **content}))).user_paths == named
 
 
-DAMAGED = {
-    "empty": b"",
-    "zeros": bytes(200),
-    "cut off": snapshot(store(OWN))[:-1],
-    "another checksum": snapshot(store(OWN), checksum=1),
-    "a changed byte": snapshot(store(OWN)).replace(b"8e9e", b"8e9f"),
-    "members cut off": snapshot(store(OWN), raft=b"\x0a\xff"),
-    "a store without root": snapshot(b"{}"),
-    "a store cut off": snapshot(b'{"Root": '),
-    "a list": snapshot(b"[]"),
-    "boxes in boxes": snapshot(b"[" * 100_000),
-    "no text": snapshot(b"\xff\xfe"),
-}
-
-
-@rows("raw", DAMAGED)
+@pytest.mark.parametrize(
+    "raw",
+    [
+        pytest.param(b"", id="empty"),
+        pytest.param(bytes(200), id="zeros"),
+        pytest.param(snapshot(store(OWN))[:-1], id="cut off"),
+        pytest.param(snapshot(store(OWN), checksum=1), id="another checksum"),
+        pytest.param(snapshot(store(OWN)).replace(b"8e9e", b"8e9f"), id="a changed byte"),
+        pytest.param(snapshot(store(OWN), raft=b"\x0a\xff"), id="members cut off"),
+        pytest.param(snapshot(b"{}"), id="a store without root"),
+        pytest.param(snapshot(b'{"Root": '), id="a store cut off"),
+        pytest.param(snapshot(b"[]"), id="a list"),
+        pytest.param(snapshot(b"[" * 100_000), id="boxes in boxes"),
+        pytest.param(snapshot(b"\xff\xfe"), id="no text"),
+    ],
+)
 def test_damaged_raft_snapshot_is_unreadable(raw: bytes) -> None:
     """etcd goes on with the one before, and so does who asks here: a wrong answer would be believed."""
     with pytest.raises(RaftSnapshotUnreadable):
@@ -210,17 +213,41 @@ ITS_OWN, PROBE, KEY = request("PUT", "/0/version"), request("QGET", "/"), reques
 
 
 CUT_SNAPSHOT = {raft_snapshot(1)[0]: raft_snapshot(1)[1][:-1]}
-RECORDS = {
-    "users first, then probes, at last etcd": (with_log([ITS_OWN, PROBE, KEY]), ["/1/a", "/", "/0/version"], set()),
-    "a very large request": (with_log([KEY + encode_field(4, bytes(500_000)), b""]), ["/1/a"], set()),
-    "a log that lies elsewhere may have anything": (Files(), [], {LOG}),
-    "no raft snapshot tells what counts": (Files(with_log([KEY]).files | CUT_SNAPSHOT), [], {RAFT_SNAPSHOT, LOG}),
-    "a torn database hides no log": (Files(with_log([KEY]).files, {"db": PeekFailed("torn")}), ["/1/a"], {DATABASE}),
-    "nor one that is not sent": (Files(with_log([KEY]).files, {"db": NodeFault("no answer")}), ["/1/a"], {DATABASE}),
-}
 
 
-@rows("files, paths, unread", RECORDS)
+@pytest.mark.parametrize(
+    ("files", "paths", "unread"),
+    [
+        pytest.param(
+            with_log([ITS_OWN, PROBE, KEY]),
+            ["/1/a", "/", "/0/version"],
+            set(),
+            id="users first, then probes, at last etcd",
+        ),
+        pytest.param(
+            with_log([KEY + encode_field(4, bytes(500_000)), b""]), ["/1/a"], set(), id="a very large request"
+        ),
+        pytest.param(Files(), [], {LOG}, id="a log that lies elsewhere may have anything"),
+        pytest.param(
+            Files(with_log([KEY]).files | CUT_SNAPSHOT),
+            [],
+            {RAFT_SNAPSHOT, LOG},
+            id="no raft snapshot tells what counts",
+        ),
+        pytest.param(
+            Files(with_log([KEY]).files, {"db": PeekFailed("torn")}),
+            ["/1/a"],
+            {DATABASE},
+            id="a torn database hides no log",
+        ),
+        pytest.param(
+            Files(with_log([KEY]).files, {"db": NodeFault("no answer")}),
+            ["/1/a"],
+            {DATABASE},
+            id="nor one that is not sent",
+        ),
+    ],
+)
 def test_requests_and_what_was_not_read(files: Files, paths: list[str], unread: set[str]) -> None:
     found = read_member_records(files, member_id=1)
 

@@ -19,7 +19,6 @@ from etcd_dr.domain.upgrades.rehearsal import (
     explain_etcd_exit,
     extract_startup_warnings,
 )
-from rows import rows
 
 STAND = RehearsalSandbox("/tmp/copy", "/tmp/ca.crt", "/tmp/any.crt", "/tmp/any.key", "http://127.0.0.1:7000")
 PKI = "/etc/kubernetes/pki/etcd"
@@ -105,14 +104,22 @@ def test_file_that_was_not_read_is_left_out_and_told(place: str) -> None:
     assert found.replaced == ("config-file",)
 
 
-ADDRESSES = {
-    "two addresses of a node are one here": ("http://10.0.0.1:2380,http://127.0.0.1:2380", "http://127.0.0.1:2380"),
-    "two ports stay two": ("https://[::]:2379, http://a.example:2389", "https://127.0.0.1:2379,http://127.0.0.1:2389"),
-    "nonsense is etcd's to refuse": ("http://10.0.0.1:x", "http://10.0.0.1:x"),
-}
-
-
-@rows("urls, here", ADDRESSES)
+@pytest.mark.parametrize(
+    ("urls", "here"),
+    [
+        pytest.param(
+            "http://10.0.0.1:2380,http://127.0.0.1:2380",
+            "http://127.0.0.1:2380",
+            id="two addresses of a node are one here",
+        ),
+        pytest.param(
+            "https://[::]:2379, http://a.example:2389",
+            "https://127.0.0.1:2379,http://127.0.0.1:2389",
+            id="two ports stay two",
+        ),
+        pytest.param("http://10.0.0.1:x", "http://10.0.0.1:x", id="nonsense is etcd's to refuse"),
+    ],
+)
 def test_copy_listens_on_this_machine_alone(urls: str, here: str) -> None:
     assert (
         parse_flags(started(SettingsBySource(flags={"listen-peer-urls": urls})).arguments)["listen-peer-urls"] == here
@@ -149,17 +156,29 @@ def test_settings_that_decide_about_a_start_are_never_touched(place: str, value:
 STARTS = '{"level":"info","msg":"starting etcd"}'
 
 
-ENDS = {
-    "an unknown flag, before the usage": ([STARTS, "flag provided but not defined: -v2", "Usage:", "  etcd"], 2, "-v2"),
-    "a panic, before its stack": ([STARTS, '{"level":"panic","msg":"disallowed v2 WAL"}', "goroutine 1:"], 2, "v2 WAL"),
-    "the last word": (['{"level":"fatal","msg":"first"}', '{"level":"fatal","msg":"last"}'], 1, "last"),
-    "no reason": ([STARTS, ""], 1, "starting etcd"),
-    "killed": ([], -9, "signal 9"),
-    "a long line is cut": (["panic: " + "x" * 100_000], 2, "xxx"),
-}
-
-
-@rows("log, status, said", ENDS)
+@pytest.mark.parametrize(
+    ("log", "status", "said"),
+    [
+        pytest.param(
+            [STARTS, "flag provided but not defined: -v2", "Usage:", "  etcd"],
+            2,
+            "-v2",
+            id="an unknown flag, before the usage",
+        ),
+        pytest.param(
+            [STARTS, '{"level":"panic","msg":"disallowed v2 WAL"}', "goroutine 1:"],
+            2,
+            "v2 WAL",
+            id="a panic, before its stack",
+        ),
+        pytest.param(
+            ['{"level":"fatal","msg":"first"}', '{"level":"fatal","msg":"last"}'], 1, "last", id="the last word"
+        ),
+        pytest.param([STARTS, ""], 1, "starting etcd", id="no reason"),
+        pytest.param([], -9, "signal 9", id="killed"),
+        pytest.param(["panic: " + "x" * 100_000], 2, "xxx", id="a long line is cut"),
+    ],
+)
 def test_reason_is_found_in_the_log(log: list[str], status: int, said: str) -> None:
     assert said in explain_etcd_exit(log, status)
     assert len(explain_etcd_exit(log, status)) < 500

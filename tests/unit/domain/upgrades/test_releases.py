@@ -17,7 +17,6 @@ from etcd_dr.domain.nodes.releases import (
 )
 from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS, find_removed_settings, serves_v2
 from etcd_dr.errors import UsageError
-from rows import rows
 
 
 def coming(text: str, platform: str = "") -> UpgradeTarget:
@@ -88,17 +87,17 @@ def test_what_is_not_known_is_refused(text: str, platform: str) -> None:
     assert len(refused.value.subject or "") <= len("--to ") + 60
 
 
-UNTOLD = {
-    "nobody says whose release it is": ("1.34", ""),
-    "a unit": ("1.34", "systemd"),
-    "Talos has no 1.34": ("1.34", "talos"),
-    "Kubernetes on Talos leaves etcd as it is": ("kubernetes-1.34", "talos"),
-    "k0s has an etcd of its own": ("v1.34.3+k0s.0", "static-pod"),
-    "k3s on Talos leaves etcd as it is": ("v1.34.3+k3s1", "talos"),
-}
-
-
-@rows("text, platform", UNTOLD)
+@pytest.mark.parametrize(
+    ("text", "platform"),
+    [
+        pytest.param("1.34", "", id="nobody says whose release it is"),
+        pytest.param("1.34", "systemd", id="a unit"),
+        pytest.param("1.34", "talos", id="Talos has no 1.34"),
+        pytest.param("kubernetes-1.34", "talos", id="Kubernetes on Talos leaves etcd as it is"),
+        pytest.param("v1.34.3+k0s.0", "static-pod", id="k0s has an etcd of its own"),
+        pytest.param("v1.34.3+k3s1", "talos", id="k3s on Talos leaves etcd as it is"),
+    ],
+)
 def test_release_that_does_not_tell_its_etcd_asks_for_it(text: str, platform: str) -> None:
     with pytest.raises(UsageError) as refused:
         coming(text, platform)
@@ -125,33 +124,37 @@ def test_newest_patch_is_before_none() -> None:
 FLAG, VARIABLE, FILE = "flags", "variables", "config"
 CHECK, CATCH_UP = "experimental-corrupt-check-time=30m", "experimental-snapshot-catch-up-entries=5000"
 GATE = "experimental-initial-corrupt-check=true"
-SETTINGS = {
-    "a renamed flag ends etcd": (FLAG, CHECK, 7, [("--corrupt-check-time=30m", True)]),
-    "a renamed variable is off": (VARIABLE, CHECK, 7, [("ETCD_CORRUPT_CHECK_TIME=30m", False)]),
-    "a renamed key is off": (FILE, CHECK, 7, [("corrupt-check-time: 30m", False)]),
-    "a key that is spelt otherwise": (FILE, CATCH_UP, 7, [("snapshot-catchup-entries: 5000", False)]),
-    "a flag becomes a gate": (FLAG, GATE, 7, [("--feature-gates=InitialCorruptCheck=true", True)]),
-    "a switch becomes a level": (FLAG, "debug=true", 5, [("--log-level=debug", True)]),
-    "a switch that was off": (FLAG, "debug=false", 5, [("", True)]),
-    "does no harm as a variable": (VARIABLE, "debug=false", 5, []),
-    "nor as a key": (FILE, "debug=false", 5, []),
-    "v2 that was off": (FLAG, "enable-v2=false", 6, [("", True)]),
-    "v2 that was off, as a variable": (VARIABLE, "enable-v2=false", 6, []),
-    "v2 that was off, as a key": (FILE, "enable-v2=false", 6, []),
-    "v2 that was on, as a variable": (VARIABLE, "enable-v2=true", 6, [("", False)]),
-    "v2 that was on, as a key": (FILE, "enable-v2=true", 6, [("", False)]),
-    "a refused value of a flag": (FLAG, "v2-deprecation=not-yet", 6, [("", True)]),
-    "a refused value of a variable": (VARIABLE, "v2-deprecation=not-yet", 6, [("", True)]),
-    "a file may have that value": (FILE, "v2-deprecation=not-yet", 6, []),
-    "another value is taken": (FLAG, "v2-deprecation=write-only", 6, []),
-}
 
 
 def made(place: str, setting: str) -> SettingsBySource:
     return SettingsBySource(**{place: dict([setting.split("=")])})
 
 
-@rows("place, setting, minor, expected", SETTINGS)
+@pytest.mark.parametrize(
+    ("place", "setting", "minor", "expected"),
+    [
+        pytest.param(FLAG, CHECK, 7, [("--corrupt-check-time=30m", True)], id="a renamed flag ends etcd"),
+        pytest.param(VARIABLE, CHECK, 7, [("ETCD_CORRUPT_CHECK_TIME=30m", False)], id="a renamed variable is off"),
+        pytest.param(FILE, CHECK, 7, [("corrupt-check-time: 30m", False)], id="a renamed key is off"),
+        pytest.param(
+            FILE, CATCH_UP, 7, [("snapshot-catchup-entries: 5000", False)], id="a key that is spelt otherwise"
+        ),
+        pytest.param(FLAG, GATE, 7, [("--feature-gates=InitialCorruptCheck=true", True)], id="a flag becomes a gate"),
+        pytest.param(FLAG, "debug=true", 5, [("--log-level=debug", True)], id="a switch becomes a level"),
+        pytest.param(FLAG, "debug=false", 5, [("", True)], id="a switch that was off"),
+        pytest.param(VARIABLE, "debug=false", 5, [], id="does no harm as a variable"),
+        pytest.param(FILE, "debug=false", 5, [], id="nor as a key"),
+        pytest.param(FLAG, "enable-v2=false", 6, [("", True)], id="v2 that was off"),
+        pytest.param(VARIABLE, "enable-v2=false", 6, [], id="v2 that was off, as a variable"),
+        pytest.param(FILE, "enable-v2=false", 6, [], id="v2 that was off, as a key"),
+        pytest.param(VARIABLE, "enable-v2=true", 6, [("", False)], id="v2 that was on, as a variable"),
+        pytest.param(FILE, "enable-v2=true", 6, [("", False)], id="v2 that was on, as a key"),
+        pytest.param(FLAG, "v2-deprecation=not-yet", 6, [("", True)], id="a refused value of a flag"),
+        pytest.param(VARIABLE, "v2-deprecation=not-yet", 6, [("", True)], id="a refused value of a variable"),
+        pytest.param(FILE, "v2-deprecation=not-yet", 6, [], id="a file may have that value"),
+        pytest.param(FLAG, "v2-deprecation=write-only", 6, [], id="another value is taken"),
+    ],
+)
 def test_replacement_and_whether_etcd_ends(place: str, setting: str, minor: int, expected: object) -> None:
     found = find_removed_settings(made(place, setting), [(3, minor)])
 

@@ -209,20 +209,41 @@ def test_findings_come_in_the_order_of_their_cure() -> None:
 
 GATES = {"experimental-initial-corrupt-check": "true", "experimental-enable-lease-checkpoint": "true"}
 GONE, KUBEADM = "upgrade.setting_gone", {"platform": "static-pod"}
-ADVICE = {
-    "gates are one setting: of two lines the last counts": (survey(TO_37, variables=GATES), GONE, "commas", [1, 1]),
-    "what has no successor goes first": (
-        survey(flags={"proxy": "off"}),
-        GONE,
-        "remove the setting before the upgrade",
-        [1],
-    ),
-    "kubeadm is told the coming image": (survey("3.5.36 3.6.4", **KUBEADM), "upgrade.patch", "imageTag", [1, 1]),
-    "and none that would stay with the next minor": (survey("3.5.24 3.6", **KUBEADM), "upgrade.patch", "imageTag", [0]),
-}
 
 
-@rows("seen, code, words, are_said", ADVICE)
+@pytest.mark.parametrize(
+    ("seen", "code", "words", "are_said"),
+    [
+        pytest.param(
+            survey(TO_37, variables=GATES),
+            GONE,
+            "commas",
+            [1, 1],
+            id="gates are one setting: of two lines the last counts",
+        ),
+        pytest.param(
+            survey(flags={"proxy": "off"}),
+            GONE,
+            "remove the setting before the upgrade",
+            [1],
+            id="what has no successor goes first",
+        ),
+        pytest.param(
+            survey("3.5.36 3.6.4", **KUBEADM),
+            "upgrade.patch",
+            "imageTag",
+            [1, 1],
+            id="kubeadm is told the coming image",
+        ),
+        pytest.param(
+            survey("3.5.24 3.6", **KUBEADM),
+            "upgrade.patch",
+            "imageTag",
+            [0],
+            id="and none that would stay with the next minor",
+        ),
+    ],
+)
 def test_advice_of_each_finding(seen: UpgradeFacts, code: str, words: str, are_said: list[bool]) -> None:
     assert [words in finding.next_step for finding in found(seen, code)] == are_said
 
@@ -334,13 +355,13 @@ def test_what_is_done_on_the_day_is_no_reason_against_the_version() -> None:
     assert report.verdict is OutlookVerdict.SOUND
 
 
-UNKNOWN = {
-    "no member answers": silent(SOUND, *NAMES),
-    "nothing is known of what follows": all_bent(SOUND, status={"version": "3.7.4"}),
-    "there are backups alone": Observation(MORNING, ()),
-}
-
-
-@rows("seen", UNKNOWN)
+@pytest.mark.parametrize(
+    "seen",
+    [
+        pytest.param(silent(SOUND, *NAMES), id="no member answers"),
+        pytest.param(all_bent(SOUND, status={"version": "3.7.4"}), id="nothing is known of what follows"),
+        pytest.param(Observation(MORNING, ()), id="there are backups alone"),
+    ],
+)
 def test_nothing_is_said_where_no_next_minor_is_known(seen: Observation) -> None:
     assert survey_next_minor(ClusterCheck(seen), ()) is None

@@ -30,7 +30,6 @@ from etcd_dr.domain.upgrades.status import (
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING
 from fakes.observations import all_list, bent, healthy, member_id, row, silent
-from rows import rows
 
 OLD, HELD, NEW = ("3.5.30", "3.5.0", None), ("3.6.17", "3.5.0", "3.5.0"), ("3.6.17", "3.6.0", "3.6.0")
 """A member's release, the version that its cluster goes by, and that of its database, which 3.5 does not tell."""
@@ -50,27 +49,41 @@ def running(*members: tuple[str | None, ...]) -> Observation:
     return seen
 
 
-STAGES = {
-    "before": (running(OLD, OLD, OLD), None, (UpgradeStage.SETTLED, None, (3, 5))),
-    "before, with a snapshot kept": (running(OLD, OLD, OLD), KEPT, (UpgradeStage.SETTLED, None, (3, 5))),
-    "one done": (running(HELD, OLD, OLD), None, (UpgradeStage.IN_PROGRESS, (3, 5), (3, 6))),
-    "one left": (running(HELD, HELD, OLD), None, (UpgradeStage.IN_PROGRESS, (3, 5), (3, 6))),
-    "all done a moment ago": (running(HELD, HELD, HELD), None, (UpgradeStage.FINALIZING, (3, 5), (3, 6))),
-    "over": (running(NEW, NEW, NEW), None, (UpgradeStage.SETTLED, None, (3, 6))),
-    "over, and known from where": (running(NEW, NEW, NEW), KEPT, (UpgradeStage.SETTLED, (3, 5), (3, 6))),
-    "a downgrade is enabled": (running(BACK, BACK, BACK), None, (UpgradeStage.DOWNGRADING, (3, 5), (3, 6))),
-    "one is back": (running(BACK, BACK, OLD), None, (UpgradeStage.DOWNGRADING, (3, 5), (3, 6))),
-    "the new one does not answer": (silent(running(HELD, OLD, OLD), "m1"), None, (UpgradeStage.SETTLED, None, (3, 5))),
-    "nobody answers": (silent(running(OLD), "m1"), None, (UpgradeStage.UNKNOWN, None, None)),
-    "nobody answers, and it is known what ran": (
-        silent(running(OLD), "m1"),
-        KEPT,
-        (UpgradeStage.UNKNOWN, (3, 5), None),
-    ),
-}
-
-
-@rows("seen, kept, expected", STAGES)
+@pytest.mark.parametrize(
+    ("seen", "kept", "expected"),
+    [
+        pytest.param(running(OLD, OLD, OLD), None, (UpgradeStage.SETTLED, None, (3, 5)), id="before"),
+        pytest.param(
+            running(OLD, OLD, OLD), KEPT, (UpgradeStage.SETTLED, None, (3, 5)), id="before, with a snapshot kept"
+        ),
+        pytest.param(running(HELD, OLD, OLD), None, (UpgradeStage.IN_PROGRESS, (3, 5), (3, 6)), id="one done"),
+        pytest.param(running(HELD, HELD, OLD), None, (UpgradeStage.IN_PROGRESS, (3, 5), (3, 6)), id="one left"),
+        pytest.param(
+            running(HELD, HELD, HELD), None, (UpgradeStage.FINALIZING, (3, 5), (3, 6)), id="all done a moment ago"
+        ),
+        pytest.param(running(NEW, NEW, NEW), None, (UpgradeStage.SETTLED, None, (3, 6)), id="over"),
+        pytest.param(
+            running(NEW, NEW, NEW), KEPT, (UpgradeStage.SETTLED, (3, 5), (3, 6)), id="over, and known from where"
+        ),
+        pytest.param(
+            running(BACK, BACK, BACK), None, (UpgradeStage.DOWNGRADING, (3, 5), (3, 6)), id="a downgrade is enabled"
+        ),
+        pytest.param(running(BACK, BACK, OLD), None, (UpgradeStage.DOWNGRADING, (3, 5), (3, 6)), id="one is back"),
+        pytest.param(
+            silent(running(HELD, OLD, OLD), "m1"),
+            None,
+            (UpgradeStage.SETTLED, None, (3, 5)),
+            id="the new one does not answer",
+        ),
+        pytest.param(silent(running(OLD), "m1"), None, (UpgradeStage.UNKNOWN, None, None), id="nobody answers"),
+        pytest.param(
+            silent(running(OLD), "m1"),
+            KEPT,
+            (UpgradeStage.UNKNOWN, (3, 5), None),
+            id="nobody answers, and it is known what ran",
+        ),
+    ],
+)
 def test_stage_follows_from_the_versions(seen: Observation, kept: RollbackSnapshot | None, expected: object) -> None:
     progress = UpgradeProgress.of(ClusterCheck(seen), rollback_snapshot=kept)
 
@@ -128,16 +141,16 @@ def test_member_that_was_added_since_is_not_taken_for_a_removed_one() -> None:
     assert find_reappeared_members(ClusterCheck(running(NEW, NEW)), None, removed_ids=[member_id("m2")]) == {}
 
 
-ADVICE = {
-    "before": (running(OLD, OLD), "upgrade check --to 3.6", "3.7"),
-    "no newer one is known": (running(("3.7.4", "3.7.0", "3.7.0")), "etcd-dr health", "--to 3.8"),
-    "held back": (running(HELD, HELD), "upgrade check --to 3.6", "3.7"),
-    "going back": (running(BACK, OLD), "upgrade back --to 3.5", "Wait"),
-    "nobody answers": (silent(running(OLD), "m1"), "etcd-dr doctor", "--to"),
-}
-
-
-@rows("seen, says, never", ADVICE)
+@pytest.mark.parametrize(
+    ("seen", "says", "never"),
+    [
+        pytest.param(running(OLD, OLD), "upgrade check --to 3.6", "3.7", id="before"),
+        pytest.param(running(("3.7.4", "3.7.0", "3.7.0")), "etcd-dr health", "--to 3.8", id="no newer one is known"),
+        pytest.param(running(HELD, HELD), "upgrade check --to 3.6", "3.7", id="held back"),
+        pytest.param(running(BACK, OLD), "upgrade back --to 3.5", "Wait", id="going back"),
+        pytest.param(silent(running(OLD), "m1"), "etcd-dr doctor", "--to", id="nobody answers"),
+    ],
+)
 def test_advice_names_a_command_that_takes_it(seen: Observation, says: str, never: str) -> None:
     step = advise(UpgradeProgress.of(ClusterCheck(seen)), {}).next_step
 
@@ -172,16 +185,16 @@ def test_newest_snapshot_of_the_minor_that_ran_before_leads_back() -> None:
     assert find_rollback_snapshot(catalog, minor=(3, 7)) is None
 
 
-NO_WAYS_BACK = {
-    "retention would remove it": taken(5, pinned=False),
-    "damaged": taken(5, state="damaged"),
-    "not proven": taken(5, state="unproven"),
-    "nobody knows of which etcd it is": taken(5, version=None),
-    "of the next minor": taken(5, version="3.6.0"),
-}
-
-
-@rows("newer", NO_WAYS_BACK)
+@pytest.mark.parametrize(
+    "newer",
+    [
+        pytest.param(taken(5, pinned=False), id="retention would remove it"),
+        pytest.param(taken(5, state="damaged"), id="damaged"),
+        pytest.param(taken(5, state="unproven"), id="not proven"),
+        pytest.param(taken(5, version=None), id="nobody knows of which etcd it is"),
+        pytest.param(taken(5, version="3.6.0"), id="of the next minor"),
+    ],
+)
 def test_newer_snapshot_that_does_not_lead_back_hides_none_that_does(newer: Snapshot) -> None:
     assert (
         find_rollback_snapshot(catalog_of(taken(1), newer), minor=(3, 5)) == RollbackSnapshot.of(taken(1)) is not None

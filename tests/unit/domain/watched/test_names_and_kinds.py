@@ -24,7 +24,6 @@ from etcd_dr.domain.backup_names import (
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, detect_file_kind
 from fakes.backup_files import zipped
 from fakes.catalog import moment
-from rows import rows
 
 ISO, UNIX = "2023-08-20T10:00:00Z", 1692525600
 GARDENER = f"Full-00000000-00030009-{UNIX}"
@@ -62,31 +61,46 @@ def test_folder_tells_less_than_a_name() -> None:
     assert (in_name.taken_at, in_name.is_approximate) == (moment("2023-08-20 10:00"), False)
 
 
-UNUSABLE = {
-    "parts of Gardener": [f"Incr-00030010-00030020-{UNIX}.gz", f"Chunk-00000000-00030009-{UNIX}", f"{GARDENER}.Z"],
-    "files of a member": ["0000000000000002-00000000000186a1.snap", "0000000000000000-0000000000000000.wal"],
-    "resources of OpenShift": ["static_kuberesources_2023-08-20_100000.tar.gz"],
-}
-
-
-@rows("names", UNUSABLE)
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param(
+            [f"Incr-00030010-00030020-{UNIX}.gz", f"Chunk-00000000-00030009-{UNIX}", f"{GARDENER}.Z"],
+            id="parts of Gardener",
+        ),
+        pytest.param(
+            ["0000000000000002-00000000000186a1.snap", "0000000000000000-0000000000000000.wal"], id="files of a member"
+        ),
+        pytest.param(["static_kuberesources_2023-08-20_100000.tar.gz"], id="resources of OpenShift"),
+    ],
+)
 def test_what_is_no_whole_snapshot_says_why_and_what_to_take_instead(names: list[str]) -> None:
     assert all(facts.unusable_reason and facts.advice for facts in map(parse_backup_name, names))
 
 
-EXACT = {
-    "with a zone": ["c-m5k2v-rl-8tq7x_2020-10-15T15:35:35Z.zip", "2020-10-15T17:35:35+02:00_etcd"],
-    "colons that were escaped": ["2020-10-15T15%3A35%3A35Z_etcd", "2020-10-15T15\uf03a35\uf03a35Z_etcd"],
-    "no colons": ["2020-10-15T10_35_35-05_00_etcd", "2020-10-15T15-35-35Z (2).db", "etcd-2020-10-15t15-35-35z.db"],
-    "parts of a second": ["2020-10-15T15:35:35.123456Z.db", "backup-1602776135123.db", "backup1602776135123456789.db"],
-    "Unix seconds": ["pre-upgrade-cp1-1602776135.zip"],
-    "as date prints it": ["etcd-Thu Oct 15 15:35:35 UTC 2020.db", "etcd-Thu Oct 15 03:35:35 PM UTC 2020.db"],
-    "the day first": ["etcd-Do 15. Okt 17:35:35 CEST 2020.db", "15-10-2020_15-35-35_GMT.db"],
-    "the earlier of two": ["2020-10-15T15:35:35Z_etcd-copied-2026-12-20T03:00:00Z.db"],
-}
-
-
-@rows("names", EXACT)
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param(["c-m5k2v-rl-8tq7x_2020-10-15T15:35:35Z.zip", "2020-10-15T17:35:35+02:00_etcd"], id="with a zone"),
+        pytest.param(
+            ["2020-10-15T15%3A35%3A35Z_etcd", "2020-10-15T15\uf03a35\uf03a35Z_etcd"], id="colons that were escaped"
+        ),
+        pytest.param(
+            ["2020-10-15T10_35_35-05_00_etcd", "2020-10-15T15-35-35Z (2).db", "etcd-2020-10-15t15-35-35z.db"],
+            id="no colons",
+        ),
+        pytest.param(
+            ["2020-10-15T15:35:35.123456Z.db", "backup-1602776135123.db", "backup1602776135123456789.db"],
+            id="parts of a second",
+        ),
+        pytest.param(["pre-upgrade-cp1-1602776135.zip"], id="Unix seconds"),
+        pytest.param(
+            ["etcd-Thu Oct 15 15:35:35 UTC 2020.db", "etcd-Thu Oct 15 03:35:35 PM UTC 2020.db"], id="as date prints it"
+        ),
+        pytest.param(["etcd-Do 15. Okt 17:35:35 CEST 2020.db", "15-10-2020_15-35-35_GMT.db"], id="the day first"),
+        pytest.param(["2020-10-15T15:35:35Z_etcd-copied-2026-12-20T03:00:00Z.db"], id="the earlier of two"),
+    ],
+)
 def test_exact_time_is_read_however_the_name_travelled(names: list[str]) -> None:
     for found in map(time_in_name, names):
         assert (found.timestamp, found.assumption) == (moment("2020-10-15 15:35:35"), "")
@@ -98,35 +112,56 @@ def test_job_of_a_cron_job_is_named_by_its_minute() -> None:
     assert (found.timestamp, found.assumption) == (moment("2020-10-15 15:35"), "")
 
 
-ASSUMED = {
-    "digits alone": (["20240131-0300", "nightly-20240131030000"], False),
-    "year first": (["etcd-2024-01-31_030000.db", "etcd_2024.01.31-03h00.db", "etcd-2024-01-31_030000-0001.db"], False),
-    "year last": (["etcd-31-01-2024_0300.db", "etcd-01.31.2024 03.00.db"], False),
-    "as macOS writes": (["etcd 2024-01-31 at 03.00.00 - Copy.db", "etcd-2024-01-31 at 3.00.00 AM.db"], False),
-    "a day, year first": (["etcd-20240131.db", "etcd-2024-1-31.db", "etcd-2024-01-31-99999.db"], True),
-    "a day, year last": (["etcd-31012024.db", "etcd-31.01.2024.db", "etcd_31Jan2024.db", "January-31-2024.db"], True),
-    "a day, with other signs": (["etcd-2024年1月31日.db", "etcd\u20132024\u201301\u201331.db"], True),
-}
-
-
-@rows("names, is_day", ASSUMED)
+@pytest.mark.parametrize(
+    ("names", "is_day"),
+    [
+        pytest.param(["20240131-0300", "nightly-20240131030000"], False, id="digits alone"),
+        pytest.param(
+            ["etcd-2024-01-31_030000.db", "etcd_2024.01.31-03h00.db", "etcd-2024-01-31_030000-0001.db"],
+            False,
+            id="year first",
+        ),
+        pytest.param(["etcd-31-01-2024_0300.db", "etcd-01.31.2024 03.00.db"], False, id="year last"),
+        pytest.param(
+            ["etcd 2024-01-31 at 03.00.00 - Copy.db", "etcd-2024-01-31 at 3.00.00 AM.db"], False, id="as macOS writes"
+        ),
+        pytest.param(
+            ["etcd-20240131.db", "etcd-2024-1-31.db", "etcd-2024-01-31-99999.db"], True, id="a day, year first"
+        ),
+        pytest.param(
+            ["etcd-31012024.db", "etcd-31.01.2024.db", "etcd_31Jan2024.db", "January-31-2024.db"],
+            True,
+            id="a day, year last",
+        ),
+        pytest.param(
+            ["etcd-2024年1月31日.db", "etcd\u20132024\u201301\u201331.db"], True, id="a day, with other signs"
+        ),
+    ],
+)
 def test_time_without_a_zone_is_read_as_utc_and_said_to_be(names: list[str], is_day: bool) -> None:
     for found in map(time_in_name, names):
         assert (found.timestamp, found.is_date_only) == (moment("2024-01-31" if is_day else "2024-01-31 03:00"), is_day)
         assert "UTC" in found.assumption
 
 
-NO_TIMES = {
-    "no number": ["", "db", "backup.db"],
-    "two readings, or too little": ["03-04-2024.db", "240131.db", "2024-01.db"],
-    "versions and addresses": ["etcd-v3.5.16.db", "ip-10-0-0-7.db"],
-    "before etcd": ["1999-12-31.db", "2012-01-01T00:00:00Z.db", "0000000001.db", "etcd-snapshot-node-0000000001"],
-    "no such day": ["2024-13-31.db", "snapshot_2023-13-40_996099.db", "x-2023-99-20T10:00:00Z.snap"],
-    "identifiers": ["9f2c20240131aabb.db", "20240131-1234-4abc-8def-1234567890ab.db", "202401310300001.db"],
-}
-
-
-@rows("names", NO_TIMES)
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param(["", "db", "backup.db"], id="no number"),
+        pytest.param(["03-04-2024.db", "240131.db", "2024-01.db"], id="two readings, or too little"),
+        pytest.param(["etcd-v3.5.16.db", "ip-10-0-0-7.db"], id="versions and addresses"),
+        pytest.param(
+            ["1999-12-31.db", "2012-01-01T00:00:00Z.db", "0000000001.db", "etcd-snapshot-node-0000000001"],
+            id="before etcd",
+        ),
+        pytest.param(
+            ["2024-13-31.db", "snapshot_2023-13-40_996099.db", "x-2023-99-20T10:00:00Z.snap"], id="no such day"
+        ),
+        pytest.param(
+            ["9f2c20240131aabb.db", "20240131-1234-4abc-8def-1234567890ab.db", "202401310300001.db"], id="identifiers"
+        ),
+    ],
+)
 def test_other_numbers_are_no_time(names: list[str]) -> None:
     """A guess would move a backup in history."""
     assert [name for name in names if time_in_name(name) or parse_backup_name(name).taken_at] == []
@@ -161,20 +196,24 @@ def test_other_names_tell_no_half_date() -> None:
         assert partial_date_in_name(f"{name}.db") is None, name
 
 
-FOLDERS = {
-    "the one above the file": ("backups/main/2019-08-27T16:44:23Z-001038", "2019-08-27 16:44:23"),
-    "the one above that": ("nightly-20240131030000/cp1", "2024-01-31 03:00"),
-    "the one above a data directory": ("kubeadm-backup-etcd-2024-01-31-03-00-00/etcd/member/snap", "2024-01-31 03:00"),
-    "none further up": ("project-2024-01-31/etcd/backups", None),
-    "none at all": ("", None),
-    "a calendar": ("backups/2024/01/31", "2024-01-31"),
-    "a calendar with hours": ("backups/2024/01/31/03", "2024-01-31 03:00"),
-    "a calendar of months": ("backups/2024-01/31", "2024-01-31"),
-    "a calendar with names": ("year=2024/month=01/day=31", "2024-01-31"),
-}
-
-
-@rows("path, taken_at", FOLDERS)
+@pytest.mark.parametrize(
+    ("path", "taken_at"),
+    [
+        pytest.param("backups/main/2019-08-27T16:44:23Z-001038", "2019-08-27 16:44:23", id="the one above the file"),
+        pytest.param("nightly-20240131030000/cp1", "2024-01-31 03:00", id="the one above that"),
+        pytest.param(
+            "kubeadm-backup-etcd-2024-01-31-03-00-00/etcd/member/snap",
+            "2024-01-31 03:00",
+            id="the one above a data directory",
+        ),
+        pytest.param("project-2024-01-31/etcd/backups", None, id="none further up"),
+        pytest.param("", None, id="none at all"),
+        pytest.param("backups/2024/01/31", "2024-01-31", id="a calendar"),
+        pytest.param("backups/2024/01/31/03", "2024-01-31 03:00", id="a calendar with hours"),
+        pytest.param("backups/2024-01/31", "2024-01-31", id="a calendar of months"),
+        pytest.param("year=2024/month=01/day=31", "2024-01-31", id="a calendar with names"),
+    ],
+)
 def test_folders_tell_a_time(path: str, taken_at: str | None) -> None:
     found = time_in_folders(path.split("/") if path else [])
 

@@ -20,7 +20,6 @@ from etcd_dr.errors import SnapshotDamaged, TimeUnknown
 from etcd_dr.workflows.external_backups.import_file import newest_time_in
 from fakes.catalog import catalog_of, moment, snapshot
 from fakes.etcd_database import EtcdDatabase
-from rows import rows
 
 NOW = moment("2026-08-20 12:00")
 EXACT = ParsedBackupName(taken_at=moment("2023-08-20 10:00"))
@@ -45,30 +44,43 @@ def known(revisions: dict[str, int]) -> Catalog:
     return catalog_of(*(snapshot(at, revision=revision) for at, revision in revisions.items()))
 
 
-TIMES = {
-    "what is said goes first": (ImportTimeEvidence(MAY, EXACT, WRITTEN, CHANGED, 100), {}, MAY, "option"),
-    "then an exact name": (clues(EXACT, WRITTEN), {}, EXACT.taken_at, "name"),
-    "the database before an assumption": (clues(ASSUMED, WRITTEN), {}, WRITTEN, "database"),
-    "the database before the file": (clues(SILENT, WRITTEN), {}, WRITTEN, "database"),
-    "an assumption before the file": (clues(ASSUMED), {}, ASSUMED.taken_at, "name"),
-    "a folder before the file": (clues(FOLDER), {}, FOLDER.taken_at, "name"),
-    "at last the file": (clues(), {}, CHANGED, "file"),
-    "the file, where half a date agrees": (clues(HALF, changed_at=MAY), {}, MAY, "file"),
-    "the file of a nightly script": (clues(), {"2026-08-19 03:00": 90, "2026-08-20 03:00": 100}, CHANGED, "file"),
-    "a name, though a cluster began anew": (clues(EXACT, WRITTEN), {"2020-08-18": 900}, EXACT.taken_at, "name"),
-    "no name from the far future": (
-        clues(ParsedBackupName(taken_at=moment("2036-01-01")), WRITTEN),
-        {},
-        WRITTEN,
-        "database",
-    ),
-    "what is said is not ahead": (ImportTimeEvidence(AHEAD, EXACT, WRITTEN, CHANGED, 100), {}, NOW, "present"),
-    "a name is not ahead": (clues(ParsedBackupName(taken_at=AHEAD), WRITTEN), {}, NOW, "present"),
-    "a file is not ahead": (clues(changed_at=AHEAD), {}, NOW, "present"),
-}
-
-
-@rows("told, stored, taken_at, origin", TIMES)
+@pytest.mark.parametrize(
+    ("told", "stored", "taken_at", "origin"),
+    [
+        pytest.param(
+            ImportTimeEvidence(MAY, EXACT, WRITTEN, CHANGED, 100), {}, MAY, "option", id="what is said goes first"
+        ),
+        pytest.param(clues(EXACT, WRITTEN), {}, EXACT.taken_at, "name", id="then an exact name"),
+        pytest.param(clues(ASSUMED, WRITTEN), {}, WRITTEN, "database", id="the database before an assumption"),
+        pytest.param(clues(SILENT, WRITTEN), {}, WRITTEN, "database", id="the database before the file"),
+        pytest.param(clues(ASSUMED), {}, ASSUMED.taken_at, "name", id="an assumption before the file"),
+        pytest.param(clues(FOLDER), {}, FOLDER.taken_at, "name", id="a folder before the file"),
+        pytest.param(clues(), {}, CHANGED, "file", id="at last the file"),
+        pytest.param(clues(HALF, changed_at=MAY), {}, MAY, "file", id="the file, where half a date agrees"),
+        pytest.param(
+            clues(),
+            {"2026-08-19 03:00": 90, "2026-08-20 03:00": 100},
+            CHANGED,
+            "file",
+            id="the file of a nightly script",
+        ),
+        pytest.param(
+            clues(EXACT, WRITTEN), {"2020-08-18": 900}, EXACT.taken_at, "name", id="a name, though a cluster began anew"
+        ),
+        pytest.param(
+            clues(ParsedBackupName(taken_at=moment("2036-01-01")), WRITTEN),
+            {},
+            WRITTEN,
+            "database",
+            id="no name from the far future",
+        ),
+        pytest.param(
+            ImportTimeEvidence(AHEAD, EXACT, WRITTEN, CHANGED, 100), {}, NOW, "present", id="what is said is not ahead"
+        ),
+        pytest.param(clues(ParsedBackupName(taken_at=AHEAD), WRITTEN), {}, NOW, "present", id="a name is not ahead"),
+        pytest.param(clues(changed_at=AHEAD), {}, NOW, "present", id="a file is not ahead"),
+    ],
+)
 def test_best_clue_counts(told: ImportTimeEvidence, stored: dict[str, int], taken_at: datetime, origin: str) -> None:
     """With its origin for the manifest, and a word about it unless it is exact."""
     time = determine_imported_time(told, known(stored), now=NOW)
@@ -78,15 +90,17 @@ def test_best_clue_counts(told: ImportTimeEvidence, stored: dict[str, int], take
     assert origin != "present" or "future" in time.warnings[-1]
 
 
-CONTRADICTED = {
-    "a copy of an older state": (SILENT, {"2026-08-18 03:00": 900}, "is at revision 100"),
-    "a folder of an older state": (FOLDER, {"2026-08-18 03:00": 900}, "is at revision 100"),
-    "a date before that of an older state": (SILENT, {"2026-08-20 11:59:30": 50}, "is at revision 100"),
-    "half a date in the name": (HALF, {}, "2024-04-05 or 2024-05-04"),
-}
-
-
-@rows("name, stored, words", CONTRADICTED)
+@pytest.mark.parametrize(
+    ("name", "stored", "words"),
+    [
+        pytest.param(SILENT, {"2026-08-18 03:00": 900}, "is at revision 100", id="a copy of an older state"),
+        pytest.param(FOLDER, {"2026-08-18 03:00": 900}, "is at revision 100", id="a folder of an older state"),
+        pytest.param(
+            SILENT, {"2026-08-20 11:59:30": 50}, "is at revision 100", id="a date before that of an older state"
+        ),
+        pytest.param(HALF, {}, "2024-04-05 or 2024-05-04", id="half a date in the name"),
+    ],
+)
 def test_date_that_is_contradicted_is_refused(name: ParsedBackupName, stored: dict[str, int], words: str) -> None:
     """An older state with a newer date would be fetched as the latest, and the true newest one pruned."""
     catalog = known(stored)
@@ -162,16 +176,20 @@ def database_with(directory: Path, *records: tuple[bytes, bytes], others: int = 
 
 
 LEASE, RENEWED = b"/registry/leases/kube-node-lease/cp1", b'{"spec":{"renewTime":"2020-10-15T15:35:35.000000Z"}}'
-RECORDS = {
-    "a Lease": (LEASE, lease(TAKEN)),
-    "a Lease of OpenShift": (b"kubernetes.io/leases/kube-system/scheduler", lease(TAKEN)),
-    "a Lease in JSON": (LEASE, RENEWED),
-    "an Event": (b"/registry/events/default/pod.1", event(TAKEN)),
-    "an annotation": (b"/registry/services/endpoints/kube-system/kube-scheduler", stored(field(1, RENEWED))),
-}
 
 
-@rows("key, value", RECORDS)
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        pytest.param(LEASE, lease(TAKEN), id="a Lease"),
+        pytest.param(b"kubernetes.io/leases/kube-system/scheduler", lease(TAKEN), id="a Lease of OpenShift"),
+        pytest.param(LEASE, RENEWED, id="a Lease in JSON"),
+        pytest.param(b"/registry/events/default/pod.1", event(TAKEN), id="an Event"),
+        pytest.param(
+            b"/registry/services/endpoints/kube-system/kube-scheduler", stored(field(1, RENEWED)), id="an annotation"
+        ),
+    ],
+)
 def test_time_is_told_by(tmp_path: Path, key: bytes, value: bytes) -> None:
     assert newest_time_in(database_with(tmp_path, (key, value)), now=NOW) == TAKEN
 

@@ -12,6 +12,7 @@ from threading import Event
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.changes.recording import RecordedEnd
 from etcd_dr.domain.layout import SnapshotId
@@ -30,7 +31,6 @@ from fakes.clock import MORNING
 from fakes.etcd import FakeCluster, named_member
 from fakes.objects import message
 from rows import bend, rows
-from scenarios.world import World
 
 SECOND = timedelta(seconds=1)
 KEY, EVENT, LEASE = b"/registry/configmaps/shop/a", b"/registry/events/shop/a", b"/registry/leases/node-1"
@@ -42,7 +42,7 @@ def empty_cluster(*, cluster_id: int = 0xCDF8, raft_index: int = 10) -> FakeClus
     return FakeCluster(member, cluster_id=cluster_id)
 
 
-class RecorderWorld(World):
+class RecorderWorld(FakeEnvironment):
     """The recorder knows a cluster at revision 2, pieces are stored from 11 on, and digests lie behind a snapshot."""
 
     def __init__(self, directory: Path | None = None) -> None:

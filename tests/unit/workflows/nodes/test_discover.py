@@ -9,7 +9,6 @@ from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.errors import Cancelled, ConfigError, NodeUnreachable
 from etcd_dr.workflows.nodes.discover import discover_for_recovery, discover_from_this_host, inspect_specified_nodes
-from rows import rows
 
 
 def member(number):
@@ -66,27 +65,42 @@ class Network:
 
 HEALTHY = dict.fromkeys((1, 2, 3), "123")
 # Columns: the network, the snapshot's members, the nodes that are found, and the nodes that had to be confirmed.
-RECOVERIES = {
-    "a live member list needs no confirmation": (Network(1, HEALTHY), "123", "123", ""),
-    "a single node needs no confirmation": (Network(1), "1", "1", ""),
-    "on a node, only the other addresses are confirmed": (Network(1), "123", "123", "23"),
-    "on another machine, every address is confirmed": (Network(), "123", "123", "123"),
-    "peers in this host's database provide the live list": (Network(1, {2: "123"}, on_disk="123"), "123", "123", ""),
-    "a node that bootstrapped an empty cluster does not hide the others": (Network(1, {1: "1"}), "123", "123", "23"),
-    "a stored address that is not a live member is ignored": (Network(1, HEALTHY), "1239", "123", ""),
-    "a member that replaced another since the snapshot is found": (
+RECOVERIES = [
+    pytest.param(Network(1, HEALTHY), "123", "123", "", id="a live member list needs no confirmation"),
+    pytest.param(Network(1), "1", "1", "", id="a single node needs no confirmation"),
+    pytest.param(Network(1), "123", "123", "23", id="on a node, only the other addresses are confirmed"),
+    pytest.param(Network(), "123", "123", "123", id="on another machine, every address is confirmed"),
+    pytest.param(
+        Network(1, {2: "123"}, on_disk="123"),
+        "123",
+        "123",
+        "",
+        id="peers in this host's database provide the live list",
+    ),
+    pytest.param(
+        Network(1, {1: "1"}),
+        "123",
+        "123",
+        "23",
+        id="a node that bootstrapped an empty cluster does not hide the others",
+    ),
+    pytest.param(Network(1, HEALTHY), "1239", "123", "", id="a stored address that is not a live member is ignored"),
+    pytest.param(
         Network(lists=dict.fromkeys((1, 2, 4), "124"), down="3"),
         "123",
         "124",
         "123",
+        id="a member that replaced another since the snapshot is found",
     ),
-    "an unreachable node stays in the list": (Network(down="2"), "123", "123", "123"),
-    "without a snapshot, this host's database lists the nodes": (Network(1, on_disk="123"), "", "123", ""),
-    "nothing is found without a node or a snapshot": (Network(), "", "", ""),
-}
+    pytest.param(Network(down="2"), "123", "123", "123", id="an unreachable node stays in the list"),
+    pytest.param(
+        Network(1, on_disk="123"), "", "123", "", id="without a snapshot, this host's database lists the nodes"
+    ),
+    pytest.param(Network(), "", "", "", id="nothing is found without a node or a snapshot"),
+]
 
 
-@rows("network, stored, found, confirmed", RECOVERIES)
+@pytest.mark.parametrize(("network", "stored", "found", "confirmed"), RECOVERIES)
 def test_nodes_of_a_recovery(network, stored, found, confirmed):
     discovery = discover_for_recovery(network, endpoints=(), stored=members(stored), confirm=network.confirm)
 

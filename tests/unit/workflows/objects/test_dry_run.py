@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from builders.object_restore import TROUBLES, ObjectRestoreHarness
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.readable import prepare_for_apply
 from etcd_dr.domain.objects.selector import ObjectSelector
@@ -17,17 +18,16 @@ from etcd_dr.workflows.objects.find import MatchedObjects
 from fakes.object_server import FakeObjectServer
 from fakes.objects import document, found, owned, owner
 from rows import bend, rows
-from scenarios.objects_world import TROUBLES, ObjectsWorld
 
 DEPLOYMENT = owned("Deployment", "Widget", labels={"app": "shop"}, spec={"replicas": 3})
 
 
-def show(each: StoredObject, world: ObjectsWorld | None) -> DecodedObject:
+def show(each: StoredObject, world: ObjectRestoreHarness | None) -> DecodedObject:
     return show_object(each, world and world.server, token="t1")
 
 
 @rows("orders", {"deleted": "", "to who has rights in it alone": "make Namespace/shop; fail forbidden create times=1"})
-def test_object_is_shown_with_the_metadata_that_it_had(world: ObjectsWorld, orders: str) -> None:
+def test_object_is_shown_with_the_metadata_that_it_had(world: ObjectRestoreHarness, orders: str) -> None:
     """And not with those of the dry run by which it is read."""
     shown = show(DEPLOYMENT, bend(world, orders))
 
@@ -37,7 +37,7 @@ def test_object_is_shown_with_the_metadata_that_it_had(world: ObjectsWorld, orde
 
 @pytest.mark.parametrize("has_namespace", [True, False])
 def test_dry_run_failure_is_a_rejection_only_in_the_original_namespace(
-    world: ObjectsWorld, has_namespace: bool
+    world: ObjectRestoreHarness, has_namespace: bool
 ) -> None:
     secret = found("Secret")
     plan = bend(world, "make Namespace/shop" if has_namespace else "").plan(found("Namespace/shop"), secret)
@@ -49,7 +49,9 @@ def test_dry_run_failure_is_a_rejection_only_in_the_original_namespace(
 
 
 @pytest.mark.parametrize("trouble", ["gone", "forbidden", "invalid"])
-def test_what_no_server_translates_is_shown_by_numbers_with_the_reason(world: ObjectsWorld, trouble: str) -> None:
+def test_what_no_server_translates_is_shown_by_numbers_with_the_reason(
+    world: ObjectRestoreHarness, trouble: str
+) -> None:
     shown, alone = show(DEPLOYMENT, bend(world, f"fail {trouble}")), show(DEPLOYMENT, None)
 
     assert TROUBLES[trouble].message in shown.decode_problem
@@ -57,7 +59,9 @@ def test_what_no_server_translates_is_shown_by_numbers_with_the_reason(world: Ob
 
 
 @pytest.mark.parametrize("taken", [{"clusterIP": "10.0.0.9"}, {"ports": [{"port": 1, "nodePort": 30080}]}])
-def test_service_is_applied_without_addresses_that_another_one_has(world: ObjectsWorld, taken: dict[str, Any]) -> None:
+def test_service_is_applied_without_addresses_that_another_one_has(
+    world: ObjectRestoreHarness, taken: dict[str, Any]
+) -> None:
     """What is shown has them all the same."""
     spec = {"ports": [{"port": 80, "nodePort": 30080}, {"port": 81}], "type": "NodePort"}
     service = found("Service", spec={**spec, "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]})
@@ -73,7 +77,7 @@ def test_service_is_applied_without_addresses_that_another_one_has(world: Object
     assert ready["spec"] == {"ports": [{"port": 80}, {"port": 81}], "type": "NodePort"}
 
 
-def test_deleted_account_is_shown_with_its_tokens_and_applied_without(world: ObjectsWorld) -> None:
+def test_deleted_account_is_shown_with_its_tokens_and_applied_without(world: ObjectRestoreHarness) -> None:
     secrets = [{"name": "web-token-abcde"}, {"name": "own"}]
     account = found("ServiceAccount", secrets=secrets)
 
@@ -82,7 +86,7 @@ def test_deleted_account_is_shown_with_its_tokens_and_applied_without(world: Obj
     assert (shown["secrets"], prepare_for_apply(account, shown)[0]["secrets"]) == (secrets, secrets[1:])
 
 
-def test_living_object_without_a_spec_is_shown(world: ObjectsWorld) -> None:
+def test_living_object_without_a_spec_is_shown(world: ObjectRestoreHarness) -> None:
     """The second field of a StorageClass is a text."""
     kind, fields = "storage.k8s.io/v1 StorageClass", {"namespace": "", "provisioner": "x/y"}
     world.serve(kind, "storageclasses")

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import FakeEnvironment
+from builders.recovery import made_plan
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.errors import Busy, JournalDamaged, RecoveryNotVouched, StoreUnreachable
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from fakes.clock import MORNING
 from fakes.signers import Person, signatures_of
-from scenarios.recovery_world import made_plan
-from scenarios.world import World
 
 ID = "20260820T030000Z-000000000001"
 
@@ -27,10 +27,10 @@ def entry(number: int, *, by: str = "alice") -> JournalEntry:
 
 def journal_here() -> StoreJournal:
     """Return a journal in memory, which keeps the same contract as one in a directory."""
-    return StoreJournal(World().archive)
+    return StoreJournal(FakeEnvironment().archive)
 
 
-class Both(World):
+class Both(FakeEnvironment):
     """So many entries are kept in each place already."""
 
     def __init__(self, *, here: int = 0, there: int = 0) -> None:
@@ -93,7 +93,7 @@ def test_without_the_mirror_what_is_here_is_enough_and_an_empty_answer_would_be_
         empty.journal.entries(ID)
 
 
-class Signed(World):
+class Signed(FakeEnvironment):
     """A recovery that was begun on one machine, with a store in which records are to be signed."""
 
     def __init__(self, directory: Path, *, has_key: bool = True) -> None:

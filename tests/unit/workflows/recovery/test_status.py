@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from builders.environment import FakeEnvironment
+from builders.recovery import made_plan
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import JournalDamaged, ObjectLocked, RecoveryError, RecoveryLocked
@@ -12,15 +14,13 @@ from etcd_dr.workflows.journal.status import select_recovery_id
 from etcd_dr.workflows.journal.store import StoreJournal
 from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
-from scenarios.recovery_world import made_plan
-from scenarios.world import World
 
 ALICE = RecoveryLock(recovery_id="r1", by="alice@home", place="/state", since=MORNING)
 BOB = RecoveryLock(recovery_id="r2", by="bob@office", place="/state", since=MORNING)
 
 
 def test_first_one_gets_the_lock_and_the_second_learns_who_has_it() -> None:
-    archive = World().archive
+    archive = FakeEnvironment().archive
 
     assert acquire_lock(archive, ALICE).is_atomic
     with pytest.raises(RecoveryLocked) as raised:
@@ -32,7 +32,7 @@ def test_first_one_gets_the_lock_and_the_second_learns_who_has_it() -> None:
 
 
 def test_without_conditional_writes_a_writer_that_slips_through_is_noticed() -> None:
-    world = World()
+    world = FakeEnvironment()
     world.store = FakeObjectStore(put_if_absent=False)
 
     assert not acquire_lock(world.archive, ALICE).is_atomic
@@ -43,7 +43,7 @@ def test_without_conditional_writes_a_writer_that_slips_through_is_noticed() -> 
 
 
 def test_holder_needs_no_word_to_come_back_and_others_take_over_the_same_recovery_only() -> None:
-    archive = World().archive
+    archive = FakeEnvironment().archive
     acquire_lock(archive, ALICE)
 
     again = acquire_lock(archive, ALICE.model_copy(update={"since": MORNING.replace(hour=5)}))
@@ -56,7 +56,7 @@ def test_holder_needs_no_word_to_come_back_and_others_take_over_the_same_recover
 
 @pytest.mark.parametrize("deletes", [True, False])
 def test_own_lock_is_released_also_where_the_store_refuses_to_delete(deletes: bool) -> None:
-    world = World()
+    world = FakeEnvironment()
     acquire_lock(world.archive, ALICE)
     if not deletes:
         world.store.fail("delete", ObjectLocked("under retention"))
@@ -67,7 +67,7 @@ def test_own_lock_is_released_also_where_the_store_refuses_to_delete(deletes: bo
 
 
 def test_lock_that_does_not_parse_is_nobodys_to_break() -> None:
-    world = World()
+    world = FakeEnvironment()
     world.store.plant(lock_key(world.layout), b"{}")
 
     with pytest.raises(JournalDamaged) as raised:
@@ -78,7 +78,7 @@ def test_lock_that_does_not_parse_is_nobodys_to_break() -> None:
 
 def journal_of(*last_entries: str) -> StoreJournal:
     """Return recoveries r1, r2, ..., each of which came as far as an entry of this kind."""
-    journal = StoreJournal(World().archive)
+    journal = StoreJournal(FakeEnvironment().archive)
     for place, last in enumerate(last_entries, start=1):
         journal.create(made_plan(f"r{place}"))
         for number, kind in enumerate(("begun", last), start=1):

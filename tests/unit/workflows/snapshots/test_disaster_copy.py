@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.domain.nodes.talos import DATABASE_FILE, FileEntry
 from etcd_dr.errors import AccessDenied, Cancelled, LocalStorageFull, MemberUnreachable, NoUsableMember
@@ -15,7 +16,6 @@ from fakes.etcd_database import EtcdDatabase
 from fakes.local_files import FakeScratch
 from fakes.talos import FakeFleet
 from fakes.toolset import GivenToolset
-from scenarios.world import World
 
 FIRST, SECOND, THIRD = (f"10.0.0.{number}:50000" for number in (1, 2, 3))
 
@@ -27,7 +27,7 @@ def database(keys: int) -> bytes:
     return made.to_bytes()
 
 
-class FleetWorld(World):
+class FleetWorld(FakeEnvironment):
     """Three nodes, of which the second has come furthest."""
 
     def __init__(self, directory: Path) -> None:

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.slot_claims import MAX_DECISION_BYTES, SlotClaim, claim_number
@@ -21,13 +22,11 @@ from fakes.catalog import snapshot
 from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person
-from rows import rows
-from scenarios.world import World
 
 LIFE = timedelta(minutes=15)
 
 
-class SlotWorld(World):
+class SlotWorld(FakeEnvironment):
     """Each name is a replica with an arbiter of its own."""
 
     def __init__(self) -> None:
@@ -114,14 +113,14 @@ def test_other_names_from_a_bucket_are_no_claims() -> None:
     assert {claim_number(name) for name in names} == {None}
 
 
-UNREADABLE = {
-    "nonsense": (b"nonsense", ManifestInvalid),
-    "of a later version": (b'{"version": 2}', ManifestVersionUnknown),
-    "copied from another slot": (None, ManifestInvalid),
-}
-
-
-@rows("body, error", UNREADABLE)
+@pytest.mark.parametrize(
+    ("body", "error"),
+    [
+        pytest.param(b"nonsense", ManifestInvalid, id="nonsense"),
+        pytest.param(b'{"version": 2}', ManifestVersionUnknown, id="of a later version"),
+        pytest.param(None, ManifestInvalid, id="copied from another slot"),
+    ],
+)
 def test_decision_that_cannot_be_read_is_an_error(world: SlotWorld, body: bytes | None, error: type[Exception]) -> None:
     """Guessing that there was none could make a second snapshot."""
     world.decide("a")

@@ -30,7 +30,6 @@ from fakes.local_files import FakeScratch
 from fakes.observations import healthy, member_id
 from fakes.talos import FakeFleet
 from fakes.toolset import GivenToolset
-from rows import rows
 
 ELECTS = '{"msg":"1 is starting a new election at term 5"}'
 ORIGINAL = EtcdDatabase.of_keys(5).to_bytes()
@@ -129,18 +128,32 @@ def test_release_that_starts_serves_and_keeps_the_data_passes(machine: Machine) 
     assert machine.left_behind == (), "what a killed rehearsal left holds every Secret"
 
 
-REHEARSALS = {
-    "what ends is not started alone": ({"first": Start(None, ["panic: v2 WAL"], exit_status=2)}, "start", "v2 WAL"),
-    "it tells nothing": ({"first": Start()}, "start", ""),
-    "it applies no more": ({"first": Start(StartProgress(50, 100, has_leader=False), [ELECTS])}, "start", ""),
-    "a learner is still, and holds no election": ({"first": Start(WAITS)}, None, ""),
-    "the cluster version does not rise": ({"alone": Start(replace(SERVES, cluster_version="3.6.0"))}, "serve", "3.6.0"),
-    "the release alters a key": ({"leaves": EtcdDatabase.of_keys(5, value_bytes=9).to_bytes()}, "data", ""),
-    "the release damages the database": ({"leaves": ORIGINAL[:9000]}, "data", ""),
-}
-
-
-@rows("bent, fails_at, detail", REHEARSALS)
+@pytest.mark.parametrize(
+    ("bent", "fails_at", "detail"),
+    [
+        pytest.param(
+            {"first": Start(None, ["panic: v2 WAL"], exit_status=2)},
+            "start",
+            "v2 WAL",
+            id="what ends is not started alone",
+        ),
+        pytest.param({"first": Start()}, "start", "", id="it tells nothing"),
+        pytest.param(
+            {"first": Start(StartProgress(50, 100, has_leader=False), [ELECTS])}, "start", "", id="it applies no more"
+        ),
+        pytest.param({"first": Start(WAITS)}, None, "", id="a learner is still, and holds no election"),
+        pytest.param(
+            {"alone": Start(replace(SERVES, cluster_version="3.6.0"))},
+            "serve",
+            "3.6.0",
+            id="the cluster version does not rise",
+        ),
+        pytest.param(
+            {"leaves": EtcdDatabase.of_keys(5, value_bytes=9).to_bytes()}, "data", "", id="the release alters a key"
+        ),
+        pytest.param({"leaves": ORIGINAL[:9000]}, "data", "", id="the release damages the database"),
+    ],
+)
 def test_rehearsal_ends_in_time(tmp_path: Path, bent: dict[str, Any], fails_at: str | None, detail: str) -> None:
     machine, steps = Machine(tmp_path, **bent), ["copy", "start", "serve", "data"]
     began = machine.clock.monotonic()

@@ -36,7 +36,6 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     StoreUnreachable,
 )
-from rows import rows
 
 NOW = datetime(2026, 8, 20, 3, 17, tzinfo=UTC)
 SECTION = S3Section(bucket="backups", endpoint="https://s3.example:9000", region="eu-west-1")
@@ -141,25 +140,31 @@ def test_lock_is_told_from_a_missing_right_in_every_stores_words(said: str) -> N
 
 
 URL = {"endpoint_url": "https://x"}
-RAISED = {
-    "no keys": (boto.NoCredentialsError(), StoreDenied),
-    "no profile": (boto.ProfileNotFound(profile="prod"), StoreDenied),
-    "no connection": (boto.EndpointConnectionError(**URL), StoreUnreachable),
-    "none in time": (boto.ConnectTimeoutError(**URL), StoreUnreachable),
-    "silence": (boto.ReadTimeoutError(**URL), StoreUnreachable),
-    "end in the handshake": (boto.SSLError(**URL, error="EOF occurred"), StoreUnreachable),
-    "broken": (urllib3.exceptions.ProtocolError("Connection broken"), StoreUnreachable),
-    "closed": (http.client.RemoteDisconnected("closed"), StoreUnreachable),
-    "reset": (ConnectionResetError(104, "reset"), StoreUnreachable),
-    "certificate": (boto.SSLError(**URL, error="CERTIFICATE_VERIFY_FAILED"), StoreMisconfigured),
-    "the same unwrapped": (ssl.SSLCertVerificationError("CERTIFICATE_VERIFY_FAILED"), StoreMisconfigured),
-    "bucket's name": (boto.ParamValidationError(report="Invalid bucket name"), StoreMisconfigured),
-    "no S3": (botocore.parsers.ResponseParserError("Unable to parse response, <html>"), StoreMisconfigured),
-    "no endpoint": (ValueError("Invalid endpoint: nowhere"), StoreMisconfigured),
-}
 
 
-@rows("raised, kind", RAISED)
+@pytest.mark.parametrize(
+    ("raised", "kind"),
+    [
+        pytest.param(boto.NoCredentialsError(), StoreDenied, id="no keys"),
+        pytest.param(boto.ProfileNotFound(profile="prod"), StoreDenied, id="no profile"),
+        pytest.param(boto.EndpointConnectionError(**URL), StoreUnreachable, id="no connection"),
+        pytest.param(boto.ConnectTimeoutError(**URL), StoreUnreachable, id="none in time"),
+        pytest.param(boto.ReadTimeoutError(**URL), StoreUnreachable, id="silence"),
+        pytest.param(boto.SSLError(**URL, error="EOF occurred"), StoreUnreachable, id="end in the handshake"),
+        pytest.param(urllib3.exceptions.ProtocolError("Connection broken"), StoreUnreachable, id="broken"),
+        pytest.param(http.client.RemoteDisconnected("closed"), StoreUnreachable, id="closed"),
+        pytest.param(ConnectionResetError(104, "reset"), StoreUnreachable, id="reset"),
+        pytest.param(boto.SSLError(**URL, error="CERTIFICATE_VERIFY_FAILED"), StoreMisconfigured, id="certificate"),
+        pytest.param(
+            ssl.SSLCertVerificationError("CERTIFICATE_VERIFY_FAILED"), StoreMisconfigured, id="the same unwrapped"
+        ),
+        pytest.param(boto.ParamValidationError(report="Invalid bucket name"), StoreMisconfigured, id="bucket's name"),
+        pytest.param(
+            botocore.parsers.ResponseParserError("Unable to parse response, <html>"), StoreMisconfigured, id="no S3"
+        ),
+        pytest.param(ValueError("Invalid endpoint: nowhere"), StoreMisconfigured, id="no endpoint"),
+    ],
+)
 def test_errors_without_an_answer_become_the_right_kind(raised: Exception, kind: type[StoreError]) -> None:
     error = translated(raised)
 
@@ -167,20 +172,49 @@ def test_errors_without_an_answer_become_the_right_kind(raised: Exception, kind:
 
 
 SKEWED, ARCHIVED = "403 RequestTimeTooSkewed", "403 InvalidObjectState"
-TOLD = {
-    "ahead": (answer(SKEWED, {"Date": "Thu, 20 Aug 2026 03:00:00 GMT"}), "1020 s ahead of the store's", "timedatectl"),
-    "behind": (answer(SKEWED, {"Date": "Thu, 20 Aug 2026 03:18:00 GMT"}), "60 s behind the store's", "timedatectl"),
-    "no date": (answer(SKEWED, {"Date": "yesterday"}), "differs too much from the store's clock", "timedatectl"),
-    "region in a header": (answer("301 PermanentRedirect", {"x-amz-bucket-region": "ap-1"}), "", "region: ap-1"),
-    "region in words": (answer("400 AuthorizationHeaderMalformed 'x' is wrong; expecting 'ap-1'"), "", "region: ap-1"),
-    "archived": (answer(ARCHIVED, StorageClass="GLACIER"), "", "--restore-request Days=7"),
-    "tiering takes no days": (answer(ARCHIVED, StorageClass="INTELLIGENT_TIERING"), "", "'{}'"),
-    "a key is quoted for the shell": (answer("412 PreconditionFailed"), "", "'v1/prod/it'\"'\"'s data'"),
-    "page of a proxy": (answer("400 Whatever <html>\n" + "x" * 10_000), "", ""),
-}
 
 
-@rows("raised, message, next_step", TOLD)
+@pytest.mark.parametrize(
+    ("raised", "message", "next_step"),
+    [
+        pytest.param(
+            answer(SKEWED, {"Date": "Thu, 20 Aug 2026 03:00:00 GMT"}),
+            "1020 s ahead of the store's",
+            "timedatectl",
+            id="ahead",
+        ),
+        pytest.param(
+            answer(SKEWED, {"Date": "Thu, 20 Aug 2026 03:18:00 GMT"}),
+            "60 s behind the store's",
+            "timedatectl",
+            id="behind",
+        ),
+        pytest.param(
+            answer(SKEWED, {"Date": "yesterday"}),
+            "differs too much from the store's clock",
+            "timedatectl",
+            id="no date",
+        ),
+        pytest.param(
+            answer("301 PermanentRedirect", {"x-amz-bucket-region": "ap-1"}),
+            "",
+            "region: ap-1",
+            id="region in a header",
+        ),
+        pytest.param(
+            answer("400 AuthorizationHeaderMalformed 'x' is wrong; expecting 'ap-1'"),
+            "",
+            "region: ap-1",
+            id="region in words",
+        ),
+        pytest.param(answer(ARCHIVED, StorageClass="GLACIER"), "", "--restore-request Days=7", id="archived"),
+        pytest.param(answer(ARCHIVED, StorageClass="INTELLIGENT_TIERING"), "", "'{}'", id="tiering takes no days"),
+        pytest.param(
+            answer("412 PreconditionFailed"), "", "'v1/prod/it'\"'\"'s data'", id="a key is quoted for the shell"
+        ),
+        pytest.param(answer("400 Whatever <html>\n" + "x" * 10_000), "", "", id="page of a proxy"),
+    ],
+)
 def test_what_an_answer_hides_is_told_in_one_short_line(raised: Exception, message: str, next_step: str) -> None:
     error = translated(raised, operation="get_object")
 

@@ -19,7 +19,6 @@ from fakes.context import fake_context
 from real.peers import particular_s3 as habits
 from real.peers.particular_s3 import Habit, keeps_versions, refuses
 from real.store_settings import PART_BYTES, ServedBucket, save_snapshot, upload
-from rows import rows
 
 pytestmark = pytest.mark.slow
 
@@ -105,19 +104,25 @@ RULE = (
     "<ID>old</ID><Status>{}</Status><Filter><Prefix>{}</Prefix></Filter>"
     "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>"
 )
-VERSIONS = {
-    "no rule": ([keeps_versions()], True),
-    "rule for another prefix": ([keeps_versions(RULE.format("Enabled", "logs/"))], True),
-    "rule that is off": ([keeps_versions(RULE.format("Disabled", ""))], True),
-    "rule that ends them": ([keeps_versions(RULE.format("Enabled", ""))], False),
-    "suspended": ([keeps_versions(status="Suspended")], False),
-    "may not be asked": ([refuses(lambda asked: "versioning" in asked.query)], False),
-    "cannot be asked": ([refuses(lambda asked: "versioning" in asked.query, 501, "NotImplemented")], False),
-    "rules may not be seen": ([refuses(lambda asked: "lifecycle" in asked.query), keeps_versions()], False),
-}
 
 
-@rows("its, is_told", VERSIONS)
+@pytest.mark.parametrize(
+    ("its", "is_told"),
+    [
+        pytest.param([keeps_versions()], True, id="no rule"),
+        pytest.param([keeps_versions(RULE.format("Enabled", "logs/"))], True, id="rule for another prefix"),
+        pytest.param([keeps_versions(RULE.format("Disabled", ""))], True, id="rule that is off"),
+        pytest.param([keeps_versions(RULE.format("Enabled", ""))], False, id="rule that ends them"),
+        pytest.param([keeps_versions(status="Suspended")], False, id="suspended"),
+        pytest.param([refuses(lambda asked: "versioning" in asked.query)], False, id="may not be asked"),
+        pytest.param(
+            [refuses(lambda asked: "versioning" in asked.query, 501, "NotImplemented")], False, id="cannot be asked"
+        ),
+        pytest.param(
+            [refuses(lambda asked: "lifecycle" in asked.query), keeps_versions()], False, id="rules may not be seen"
+        ),
+    ],
+)
 def test_only_versions_that_nothing_ends_are_told(bucket: ServedBucket, its: list[Habit], is_told: bool) -> None:
     """Backblaze B2 keeps them always, so retention frees nothing. A wrong warning ends versions that somebody wants."""
     advice = bucket.open(*its).advice()

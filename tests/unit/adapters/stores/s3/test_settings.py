@@ -18,7 +18,6 @@ from etcd_dr.errors import ConfigError, StoreMisconfigured
 from etcd_dr.hints import hint_commands
 from fakes.clock import MORNING, CountingTokens, FakeClock
 from real.store_settings import ServedBucket
-from rows import rows
 
 PAIR = {"access_key_file": "a", "secret_key_file": "s"}
 ONE_FILE = {"credentials_file": "c"}
@@ -86,19 +85,25 @@ OWN_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": b"k" * 32}
 LOCK, HOLD = {"object_lock_mode": "COMPLIANCE", "object_lock_for": "30d"}, {"object_lock_legal_hold": True}
 LOCKED = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": MORNING + timedelta(days=30)}
 HELD = {"ObjectLockLegalHoldStatus": "ON"}
-PROTECTION = {
-    "none": ({}, {}),
-    "the store's key": ({"sse": "AES256"}, {"ServerSideEncryption": "AES256"}),
-    "KMS": ({"sse": "aws:kms"}, KMS),
-    "a key of KMS": ({"sse": "aws:kms", "sse_kms_key_id": "k"}, KMS | {"SSEKMSKeyId": "k"}),
-    "our key goes with every access": ({"sse": "customer", "sse_customer_key_file": "key"}, OWN_KEY),
-    "retention": (LOCK, LOCKED),
-    "legal hold": (HOLD, HELD),
-    "both": (LOCK | HOLD | {"object_lock_mode": "GOVERNANCE"}, LOCKED | HELD | {"ObjectLockMode": "GOVERNANCE"}),
-}
 
 
-@rows("fields, sent", PROTECTION)
+@pytest.mark.parametrize(
+    ("fields", "sent"),
+    [
+        pytest.param({}, {}, id="none"),
+        pytest.param({"sse": "AES256"}, {"ServerSideEncryption": "AES256"}, id="the store's key"),
+        pytest.param({"sse": "aws:kms"}, KMS, id="KMS"),
+        pytest.param({"sse": "aws:kms", "sse_kms_key_id": "k"}, KMS | {"SSEKMSKeyId": "k"}, id="a key of KMS"),
+        pytest.param({"sse": "customer", "sse_customer_key_file": "key"}, OWN_KEY, id="our key goes with every access"),
+        pytest.param(LOCK, LOCKED, id="retention"),
+        pytest.param(HOLD, HELD, id="legal hold"),
+        pytest.param(
+            LOCK | HOLD | {"object_lock_mode": "GOVERNANCE"},
+            LOCKED | HELD | {"ObjectLockMode": "GOVERNANCE"},
+            id="both",
+        ),
+    ],
+)
 def test_objects_are_encrypted_and_locked_as_configured(fields: dict[str, object], sent: dict[str, object]) -> None:
     write({"key": "k" * 32})
 
@@ -125,17 +130,26 @@ def test_probe_object_is_put_below_the_prefix(bucket: ServedBucket) -> None:
 
 PROD = "[prod]\naws_access_key_id = P\naws_secret_access_key = p=/+%(x)s\naws_session_token = t\n"
 EXPORTED = "# from the vault\nexport AWS_ACCESS_KEY_ID='A'\nexport AWS_SECRET_ACCESS_KEY=\"s\"\r\n"
-READ = {
-    "a file for each value": (PAIR, {"a": "A\r\n", "s": "s"}, "A s None"),
-    "and the token": (PAIR | {"session_token_file": "t"}, {"a": "A\n", "s": "s\n", "t": "t\n"}, "A s t"),
-    "default profile": (ONE_FILE, {"c": f"{PROD}[default]\r\n{KEYS}"}, "A s None"),
-    "profile with its token": (ONE_FILE | {"profile": "prod"}, {"c": f"[default]\n{KEYS}\n{PROD}"}, "P p=/+%(x)s t"),
-    "variables": (ONE_FILE, {"c": "AWS_ACCESS_KEY_ID=A\nAWS_SECRET_ACCESS_KEY=s\n"}, "A s None"),
-    "exported variables": (ONE_FILE, {"c": EXPORTED}, "A s None"),
-}
 
 
-@rows("fields, files, read", READ)
+@pytest.mark.parametrize(
+    ("fields", "files", "read"),
+    [
+        pytest.param(PAIR, {"a": "A\r\n", "s": "s"}, "A s None", id="a file for each value"),
+        pytest.param(
+            PAIR | {"session_token_file": "t"}, {"a": "A\n", "s": "s\n", "t": "t\n"}, "A s t", id="and the token"
+        ),
+        pytest.param(ONE_FILE, {"c": f"{PROD}[default]\r\n{KEYS}"}, "A s None", id="default profile"),
+        pytest.param(
+            ONE_FILE | {"profile": "prod"},
+            {"c": f"[default]\n{KEYS}\n{PROD}"},
+            "P p=/+%(x)s t",
+            id="profile with its token",
+        ),
+        pytest.param(ONE_FILE, {"c": "AWS_ACCESS_KEY_ID=A\nAWS_SECRET_ACCESS_KEY=s\n"}, "A s None", id="variables"),
+        pytest.param(ONE_FILE, {"c": EXPORTED}, "A s None", id="exported variables"),
+    ],
+)
 def test_keys_are_read_from_their_files(fields: dict[str, str], files: dict[str, str], read: str) -> None:
     """PowerShell's `>` writes UTF-16, and Notepad a mark."""
     assert section(**fields).credential_paths == tuple(map(Path, files))
@@ -164,24 +178,30 @@ def test_comment_after_a_value_is_not_part_of_the_key(line: str, secret: str) ->
     assert (credentials.access_key, credentials.secret_key) == ("A", secret)
 
 
-UNUSABLE = {
-    "comment instead of a value": (ONE_FILE, "c", "aws_access_key_id=A\naws_secret_access_key= # hunter2\n"),
-    "comment without a space": (ONE_FILE, "c", "aws_access_key_id=A# new\naws_secret_access_key=hunter2\n"),
-    "empty value": (PAIR, "a", ""),
-    "two words": (PAIR, "a", "hunter2 words"),
-    "two lines": (PAIR, "a", "hunter2\nlines\n"),
-    "half right": (ONE_FILE, "c", "aws_secret_access_key=hunter2\nthis is no assignment\n"),
-    "no keys": (ONE_FILE, "c", "[default]\nnothing = here\n"),
-    "no such profile": (ONE_FILE | {"profile": "none"}, "c", f"[default]\n{KEYS}"),
-    "missing keys": (ONE_FILE, "c", None),
-    "no CA": ({"ca_file": "ca"}, "ca", "junk"),
-    "missing CA": ({"ca_file": "ca"}, "ca", None),
-    "no key": ({"sse": "customer", "sse_customer_key_file": "k"}, "k", "[default]\nnothing = here\n"),
-    "missing key": ({"sse": "customer", "sse_customer_key_file": "k"}, "k", None),
-}
-
-
-@rows("fields, name, text", UNUSABLE)
+@pytest.mark.parametrize(
+    ("fields", "name", "text"),
+    [
+        pytest.param(
+            ONE_FILE, "c", "aws_access_key_id=A\naws_secret_access_key= # hunter2\n", id="comment instead of a value"
+        ),
+        pytest.param(
+            ONE_FILE, "c", "aws_access_key_id=A# new\naws_secret_access_key=hunter2\n", id="comment without a space"
+        ),
+        pytest.param(PAIR, "a", "", id="empty value"),
+        pytest.param(PAIR, "a", "hunter2 words", id="two words"),
+        pytest.param(PAIR, "a", "hunter2\nlines\n", id="two lines"),
+        pytest.param(ONE_FILE, "c", "aws_secret_access_key=hunter2\nthis is no assignment\n", id="half right"),
+        pytest.param(ONE_FILE, "c", "[default]\nnothing = here\n", id="no keys"),
+        pytest.param(ONE_FILE | {"profile": "none"}, "c", f"[default]\n{KEYS}", id="no such profile"),
+        pytest.param(ONE_FILE, "c", None, id="missing keys"),
+        pytest.param({"ca_file": "ca"}, "ca", "junk", id="no CA"),
+        pytest.param({"ca_file": "ca"}, "ca", None, id="missing CA"),
+        pytest.param(
+            {"sse": "customer", "sse_customer_key_file": "k"}, "k", "[default]\nnothing = here\n", id="no key"
+        ),
+        pytest.param({"sse": "customer", "sse_customer_key_file": "k"}, "k", None, id="missing key"),
+    ],
+)
 def test_file_that_cannot_be_used_is_named_and_never_shown(fields: dict[str, str], name: str, text: str | None) -> None:
     write({"s": "secret"} | ({} if text is None else {name: text}))
 

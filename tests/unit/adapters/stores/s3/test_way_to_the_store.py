@@ -15,7 +15,6 @@ from fakes.loopback import Serve, listening
 from real.peers.particular_s3 import Answer, ParticularS3, server_tls, serving
 from real.peers.silent_server import silent_port
 from real.store_settings import MIB, PART_BYTES, ServedBucket
-from rows import rows
 
 
 @pytest.fixture(autouse=True)
@@ -118,15 +117,15 @@ class SlowLine(socket.socket):
         raise TimeoutError
 
 
-LINES = {
-    "the store reads slowly": ("http", MIB + 1, True),
-    "the same with TLS": ("https", MIB + 1, True),
-    "it stops reading": ("http", MIB // 2, False),
-    "it has read all and says nothing": ("http", MIB + 1, False),
-}
-
-
-@rows("scheme, reads_bytes, answers", LINES)
+@pytest.mark.parametrize(
+    ("scheme", "reads_bytes", "answers"),
+    [
+        pytest.param("http", MIB + 1, True, id="the store reads slowly"),
+        pytest.param("https", MIB + 1, True, id="the same with TLS"),
+        pytest.param("http", MIB // 2, False, id="it stops reading"),
+        pytest.param("http", MIB + 1, False, id="it has read all and says nothing"),
+    ],
+)
 def test_only_what_stands_still_is_ended(bucket: ServedBucket, scheme: str, reads_bytes: int, answers: bool) -> None:
     """First the kernel takes no more, then it has everything and the store is still reading."""
     pools = bucket.open(read_timeout="7s")._client._endpoint.http_session._manager.pool_classes_by_scheme

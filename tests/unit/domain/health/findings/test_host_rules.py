@@ -40,7 +40,6 @@ from fakes.etcd_logs import ETCD_LOGS
 from fakes.health_round import judged
 from fakes.observations import endpoint_of
 from fakes.statefulset import SetDocuments
-from rows import rows
 
 NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
 LAUNCH = LaunchConfig("cp", "/var/lib/etcd", peer_urls=(), client_urls=())
@@ -294,52 +293,69 @@ LOOPS = ProbeResult((ContainerStatus("etcd", "CONTAINER_RUNNING", 7),))
 UNIT = UnitState("etcd.service", exists=True, active="active")
 RESTARTS: dict[str, Any] = {"unit": replace(UNIT, active="activating", restarts=9), "containers": ProbeResult()}
 
-EVERYTHING_FOUND = {
-    "healthy nodes": (seen(), ""),
-    "a node may be called by its member's name": (third(hostname="rack7"), ""),
-    "etcd passes over the initial cluster once it has data": (
-        third(etcd=setup(3, initial_cluster="cp3=https://a:1")),
-        "",
-    ),
-    "a config file alone is no fault": (third(etcd=CONFIGURED), ""),
-    "nothing follows from a config file that is gone": (TWO_WITHOUT_CONFIG, "etcd.config_file etcd.down"),
-    "a disk that is not mounted is no data that is gone": (third(**UNMOUNTED), "data.not_mounted etcd.down"),
-    "nothing beside missing data is offered for deletion": (MOVED, "data.missing etcd.down"),
-    "a manifest that a recovery moved is no missing one": (FENCED, "recovery.fence"),
-    "the member of a silent node may well run on it": (seen(node(1), node(2), dead(3)), "host.unreachable"),
-    "a slow login is no difference of clocks": (third(clock=ClockReading(-3.0, 3.5)), ""),
-    "nor are whole seconds": (third(clock=ClockReading(-2.2, 0.5)), ""),
-    "a busy minute is told for a quarter of an hour": (busy(14), "log.slow_disk"),
-    "and no longer": (busy(16), ""),
-    "a cause that is still said, by a clock that is behind": (
-        refused(2, clock_ahead=-3000),
-        "host.clock log.certificate_expired",
-    ),
-    "by one that is right": (refused(2, clock_ahead=0), "log.certificate_expired"),
-    "by one that is ahead": (refused(2, clock_ahead=3000), "host.clock log.certificate_expired"),
-    "one that is not said again, by a clock that is behind": (refused(8, clock_ahead=-3000), "host.clock"),
-    "not said again by one that is right": (refused(8, clock_ahead=0), ""),
-    "not said again by one that is ahead": (refused(8, clock_ahead=3000), "host.clock"),
-    "an alarm in the log": (logged(*QUOTA, running=True), "log.quota"),
-    "which the members confirm": (logged(*QUOTA, running=True, alarms=(Alarm(3, "NOSPACE"),)), "log.quota"),
-    "from 3.6 on none logs that it was disarmed": (logged(*QUOTA, running=True, alarms=()), ""),
-    "a learner in the log": (logged(*LEARNER, running=True, members=()), "log.learner"),
-    "which may not log that it was promoted": (logged(*LEARNER, running=True), ""),
-    "an image that is missing": (third(**DOWN, kubelet_log=(NO_IMAGE,)), "etcd.down log.image"),
-    "one that was pulled since": (third(**DOWN, kubelet_log=(NO_IMAGE, PULLED)), "etcd.down"),
-    "one that was missed hours ago": (third(**DOWN, kubelet_log=(f"{ago(121)} {IMAGE}",)), "etcd.down"),
-    "a look falls into the second in which a crash loop runs": (
-        third(log_tail=(*ETCD_LOGS["log.wal_damaged"], STARTS), containers=LOOPS),
-        "log.wal_damaged",
-    ),
-    "a unit that systemd restarts": (
-        third("systemd", **DOWN, **RESTARTS, manifests=ProbeResult(), kubelet=None),
-        "etcd.restarts",
-    ),
-}
 
-
-@rows("observation, expected", EVERYTHING_FOUND)
+@pytest.mark.parametrize(
+    ("observation", "expected"),
+    [
+        pytest.param(seen(), "", id="healthy nodes"),
+        pytest.param(third(hostname="rack7"), "", id="a node may be called by its member's name"),
+        pytest.param(
+            third(etcd=setup(3, initial_cluster="cp3=https://a:1")),
+            "",
+            id="etcd passes over the initial cluster once it has data",
+        ),
+        pytest.param(third(etcd=CONFIGURED), "", id="a config file alone is no fault"),
+        pytest.param(
+            TWO_WITHOUT_CONFIG, "etcd.config_file etcd.down", id="nothing follows from a config file that is gone"
+        ),
+        pytest.param(
+            third(**UNMOUNTED), "data.not_mounted etcd.down", id="a disk that is not mounted is no data that is gone"
+        ),
+        pytest.param(MOVED, "data.missing etcd.down", id="nothing beside missing data is offered for deletion"),
+        pytest.param(FENCED, "recovery.fence", id="a manifest that a recovery moved is no missing one"),
+        pytest.param(
+            seen(node(1), node(2), dead(3)), "host.unreachable", id="the member of a silent node may well run on it"
+        ),
+        pytest.param(third(clock=ClockReading(-3.0, 3.5)), "", id="a slow login is no difference of clocks"),
+        pytest.param(third(clock=ClockReading(-2.2, 0.5)), "", id="nor are whole seconds"),
+        pytest.param(busy(14), "log.slow_disk", id="a busy minute is told for a quarter of an hour"),
+        pytest.param(busy(16), "", id="and no longer"),
+        pytest.param(
+            refused(2, clock_ahead=-3000),
+            "host.clock log.certificate_expired",
+            id="a cause that is still said, by a clock that is behind",
+        ),
+        pytest.param(refused(2, clock_ahead=0), "log.certificate_expired", id="by one that is right"),
+        pytest.param(refused(2, clock_ahead=3000), "host.clock log.certificate_expired", id="by one that is ahead"),
+        pytest.param(
+            refused(8, clock_ahead=-3000), "host.clock", id="one that is not said again, by a clock that is behind"
+        ),
+        pytest.param(refused(8, clock_ahead=0), "", id="not said again by one that is right"),
+        pytest.param(refused(8, clock_ahead=3000), "host.clock", id="not said again by one that is ahead"),
+        pytest.param(logged(*QUOTA, running=True), "log.quota", id="an alarm in the log"),
+        pytest.param(
+            logged(*QUOTA, running=True, alarms=(Alarm(3, "NOSPACE"),)), "log.quota", id="which the members confirm"
+        ),
+        pytest.param(logged(*QUOTA, running=True, alarms=()), "", id="from 3.6 on none logs that it was disarmed"),
+        pytest.param(logged(*LEARNER, running=True, members=()), "log.learner", id="a learner in the log"),
+        pytest.param(logged(*LEARNER, running=True), "", id="which may not log that it was promoted"),
+        pytest.param(third(**DOWN, kubelet_log=(NO_IMAGE,)), "etcd.down log.image", id="an image that is missing"),
+        pytest.param(third(**DOWN, kubelet_log=(NO_IMAGE, PULLED)), "etcd.down", id="one that was pulled since"),
+        pytest.param(
+            third(**DOWN, kubelet_log=(f"{ago(121)} {IMAGE}",)), "etcd.down", id="one that was missed hours ago"
+        ),
+        pytest.param(
+            third(log_tail=(*ETCD_LOGS["log.wal_damaged"], STARTS), containers=LOOPS),
+            "log.wal_damaged",
+            id="a look falls into the second in which a crash loop runs",
+        ),
+        pytest.param(
+            third("systemd", **DOWN, **RESTARTS, manifests=ProbeResult(), kubelet=None),
+            "etcd.restarts",
+            id="a unit that systemd restarts",
+        ),
+    ],
+)
 def test_these_are_found_and_nothing_else(observation: HostsObservation, expected: str) -> None:
     assert set(codes(observation)) == set(expected.split())
 
@@ -350,77 +366,111 @@ BY_SUDO = third(**DOWN, needs_sudo=True, login="ssh admin@10.0.0.3")
 HELD_OPEN = third(data=replace(EMPTY, has_deleted_open_files=True))
 BEGAN_ANEW, UNIT_BEGAN_ANEW = third(**UNMOUNTED | {"is_running": True}), third("systemd", **UNMOUNTED, unit=UNIT)
 
-ADVICE = {
-    "commands reach the node as root": (BY_SUDO, "etcd.down", "ssh admin@10.0.0.3 'sudo sh -c ", ""),
-    "etcd takes up a new certificate": (
-        ended("cert-file"),
-        "cert.expired",
-        "'kubeadm certs renew etcd-server'",
-        "crictl stop",
-    ),
-    "for its peers, too": (ended("peer-cert-file"), "cert.expired", "'kubeadm certs renew etcd-peer'", "crictl stop"),
-    "kube-apiserver does not": (
-        ended("etcd-certfile"),
-        "cert.expired",
-        "renew apiserver-etcd-client'.*crictl stop",
-        "",
-    ),
-    "a unit is told nothing of kubeadm": (
-        ended("etcd-certfile", "systemd"),
-        "cert.expired",
-        "systemctl restart kube-apiserver",
-        "kubeadm|crictl",
-    ),
-    "a config file is looked for": (TWO_WITHOUT_CONFIG, "etcd.config_file", "ssh 10.0.0.2 'ls -la /etc'", ""),
-    "and another node has one": (TWO_WITHOUT_CONFIG, "etcd.config_file", "ssh 10.0.0.1 'cat /etc/etcd.yml'", ""),
-    "a wrong line is shown": (
-        third(**NO_CONFIG | {"config_fault": NO_YAML}),
-        "etcd.config_file",
-        "sed -n 1,4p /etc/etcd.yml",
-        "",
-    ),
-    "a moved manifest goes back": (
-        SITUATIONS[GONE],
-        GONE,
-        "mv /root/etcd.yaml /etc/kubernetes/manifests/etcd.yaml",
-        "",
-    ),
-    "but not where the data is gone": (SITUATIONS[GONE], GONE, "do not start etcd on this node", ""),
-    "its data is where it says": (
-        without_manifest(misplaced_manifests=("/root/etcd.yaml",)),
-        GONE,
-        "grep data-dir= /root/etcd.yaml",
-        "",
-    ),
-    "or where other nodes have theirs": (without_manifest(), GONE, "ls /srv/etcd/member", ""),
-    "the old member leaves before its node joins": (
-        without_manifest(QuorumVerdict.HELD),
-        GONE,
-        "member remove 3.*kubeadm join ... --control-plane",
-        "recover assess",
-    ),
-    "nothing is removed without a quorum": (without_manifest(LOST), GONE, "etcd-dr recover assess", "member remove"),
-    "a fence names its recovery": (FENCED, "recovery.fence", "recover resume r1", ""),
-    "open files may be the last copy": (
-        HELD_OPEN,
-        "data.missing",
-        f"{KEEP}.*snapshot save --endpoint https://10.0.0.3:2379",
-        "",
-    ),
-    "without its log etcd would stay down": (third(data=LOGLESS), "data.damaged", KEEP, ""),
-    "unless it is down": (third(data=LOGLESS, **DOWN), "data.damaged", "", "Do not stop"),
-    "a disk is mounted, not replaced": (
-        third(**UNMOUNTED),
-        "data.not_mounted",
-        "ssh 10.0.0.3 'mount /var/lib/etcd'",
-        "recover plan",
-    ),
-    "etcd below the mount point starts anew": (BEGAN_ANEW, "data.not_mounted", "&& timeout 60 crictl stop", ""),
-    "as a unit, too": (UNIT_BEGAN_ANEW, "data.not_mounted", "&& systemctl restart --no-block etcd.service", ""),
-}
 
-
-@rows("observation, code, says, never", ADVICE)
+@pytest.mark.parametrize(
+    ("observation", "code", "says", "never"),
+    [
+        pytest.param(BY_SUDO, "etcd.down", "ssh admin@10.0.0.3 'sudo sh -c ", "", id="commands reach the node as root"),
+        pytest.param(
+            ended("cert-file"),
+            "cert.expired",
+            "'kubeadm certs renew etcd-server'",
+            "crictl stop",
+            id="etcd takes up a new certificate",
+        ),
+        pytest.param(
+            ended("peer-cert-file"),
+            "cert.expired",
+            "'kubeadm certs renew etcd-peer'",
+            "crictl stop",
+            id="for its peers, too",
+        ),
+        pytest.param(
+            ended("etcd-certfile"),
+            "cert.expired",
+            "renew apiserver-etcd-client'.*crictl stop",
+            "",
+            id="kube-apiserver does not",
+        ),
+        pytest.param(
+            ended("etcd-certfile", "systemd"),
+            "cert.expired",
+            "systemctl restart kube-apiserver",
+            "kubeadm|crictl",
+            id="a unit is told nothing of kubeadm",
+        ),
+        pytest.param(
+            TWO_WITHOUT_CONFIG, "etcd.config_file", "ssh 10.0.0.2 'ls -la /etc'", "", id="a config file is looked for"
+        ),
+        pytest.param(
+            TWO_WITHOUT_CONFIG,
+            "etcd.config_file",
+            "ssh 10.0.0.1 'cat /etc/etcd.yml'",
+            "",
+            id="and another node has one",
+        ),
+        pytest.param(
+            third(**NO_CONFIG | {"config_fault": NO_YAML}),
+            "etcd.config_file",
+            "sed -n 1,4p /etc/etcd.yml",
+            "",
+            id="a wrong line is shown",
+        ),
+        pytest.param(
+            SITUATIONS[GONE],
+            GONE,
+            "mv /root/etcd.yaml /etc/kubernetes/manifests/etcd.yaml",
+            "",
+            id="a moved manifest goes back",
+        ),
+        pytest.param(SITUATIONS[GONE], GONE, "do not start etcd on this node", "", id="but not where the data is gone"),
+        pytest.param(
+            without_manifest(misplaced_manifests=("/root/etcd.yaml",)),
+            GONE,
+            "grep data-dir= /root/etcd.yaml",
+            "",
+            id="its data is where it says",
+        ),
+        pytest.param(without_manifest(), GONE, "ls /srv/etcd/member", "", id="or where other nodes have theirs"),
+        pytest.param(
+            without_manifest(QuorumVerdict.HELD),
+            GONE,
+            "member remove 3.*kubeadm join ... --control-plane",
+            "recover assess",
+            id="the old member leaves before its node joins",
+        ),
+        pytest.param(
+            without_manifest(LOST),
+            GONE,
+            "etcd-dr recover assess",
+            "member remove",
+            id="nothing is removed without a quorum",
+        ),
+        pytest.param(FENCED, "recovery.fence", "recover resume r1", "", id="a fence names its recovery"),
+        pytest.param(
+            HELD_OPEN,
+            "data.missing",
+            f"{KEEP}.*snapshot save --endpoint https://10.0.0.3:2379",
+            "",
+            id="open files may be the last copy",
+        ),
+        pytest.param(third(data=LOGLESS), "data.damaged", KEEP, "", id="without its log etcd would stay down"),
+        pytest.param(third(data=LOGLESS, **DOWN), "data.damaged", "", "Do not stop", id="unless it is down"),
+        pytest.param(
+            third(**UNMOUNTED),
+            "data.not_mounted",
+            "ssh 10.0.0.3 'mount /var/lib/etcd'",
+            "recover plan",
+            id="a disk is mounted, not replaced",
+        ),
+        pytest.param(
+            BEGAN_ANEW, "data.not_mounted", "&& timeout 60 crictl stop", "", id="etcd below the mount point starts anew"
+        ),
+        pytest.param(
+            UNIT_BEGAN_ANEW, "data.not_mounted", "&& systemctl restart --no-block etcd.service", "", id="as a unit, too"
+        ),
+    ],
+)
 def test_next_step_matches_one_pattern_and_not_the_other(
     observation: HostsObservation, code: str, says: str, never: str
 ) -> None:

@@ -496,17 +496,21 @@ def test_node_that_is_not_ready_has_the_address_of_the_table() -> None:
     assert "worker" in members
 
 
-HEALTHY: dict[str, Callable[[], TalosObservation]] = {
-    "all is well": seen,
-    "a pod's certificate lives for hours": lambda: seen(
-        own=talosconfig(ends=timedelta(hours=1), lasts=timedelta(hours=6))
-    ),
-    "names are empty after a reboot": lambda: third(**members(*(replace(member, name="") for member in MEMBERS))),
-    "a member lags a little": lambda: third(status=status(3, raft_index=600)),
-}
-
-
-@rows("observe", HEALTHY)
+@pytest.mark.parametrize(
+    "observe",
+    [
+        pytest.param(seen, id="all is well"),
+        pytest.param(
+            lambda: seen(own=talosconfig(ends=timedelta(hours=1), lasts=timedelta(hours=6))),
+            id="a pod's certificate lives for hours",
+        ),
+        pytest.param(
+            lambda: third(**members(*(replace(member, name="") for member in MEMBERS))),
+            id="names are empty after a reboot",
+        ),
+        pytest.param(lambda: third(status=status(3, raft_index=600)), id="a member lags a little"),
+    ],
+)
 def test_nothing_is_found_where_nothing_is_wrong(observe: Callable[[], TalosObservation]) -> None:
     report = diagnose(observe())
 

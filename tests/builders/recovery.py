@@ -1,6 +1,6 @@
 """The world of stories about carrying out a recovery: nodes, a cluster that comes up, a journal.
 
-world = RecoveryWorld(tmp_path)
+world = RecoveryHarness(tmp_path)
 world.stop_at("place_data")
 world.resume()
 assert world.is_recovered()
@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
+from builders.environment import FakeEnvironment
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
@@ -47,7 +48,6 @@ from fakes.etcd_database import EtcdDatabase
 from fakes.kubernetes import FakeKubernetes
 from fakes.login import FakeLogin
 from fakes.restorer import FakeRestorer
-from scenarios.world import World
 
 ALICE, BOB = "alice@home", "bob@office"
 NODES = ("cp1", "cp2", "cp3")
@@ -125,7 +125,7 @@ def _varint(value: int) -> bytes:
     return bytes([*out, value])
 
 
-class RecoveryWorld(World):
+class RecoveryHarness(FakeEnvironment):
     """Three nodes whose data is all gone, one proven snapshot, and writers that still run."""
 
     def __init__(self, directory: Path) -> None:

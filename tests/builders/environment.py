@@ -1,6 +1,6 @@
 """The world of every story over fakes: a clock, a store, an etcd of three members, and what workflows work with.
 
-    world = World(tmp_path)
+    world = FakeEnvironment(tmp_path)
     world.cluster["m2"].stream_fault = WrongTrailer()
     outcome = world.take()
     assert world.has_left_nothing
@@ -51,7 +51,7 @@ from fakes.toolset import GivenToolset
 ALICE = "age1alice"
 
 
-class World:
+class FakeEnvironment:
     """`directory` is needed only by stories that use files. The database has `keys` keys; a snapshot costs by them."""
 
     layout = ClusterLayout(prefix="backups", cluster="prod")

@@ -1,6 +1,6 @@
 """A cluster, its nodes and its store over fakes, for stories about what a recovery sees, proposes and plans.
 
-    world = bend(AssessmentWorld(), "save; wipe cp1 cp2; data cp3 revision=600")
+    world = bend(PlanningHarness(), "save; wipe cp1 cp2; data cp3 revision=600")
     assert world.assess().assessment.quorum is QuorumStatus.LOST_FOR_GOOD
 
 Members and nodes have the same names, cp1 (the leader) to cp3, and `all` names every one. They are at revision 1000.
@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from functools import cached_property, partial
 from typing import Any
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
@@ -45,7 +46,6 @@ from etcd_dr.workflows.recovery.plan import (
 from fakes.catalog import snapshot
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeCluster, named_member
-from scenarios.world import World
 
 CLUSTER_ID = 0xCDF818194E3A8C32
 _DATABASE = b"d" * 1000
@@ -65,7 +65,7 @@ LOG_LINES = {
 }
 
 
-class AssessmentWorld(World):
+class PlanningHarness(FakeEnvironment):
     """The store's marker knows the cluster; there is no snapshot yet."""
 
     layout = ClusterLayout("", "prod")

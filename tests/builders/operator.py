@@ -1,4 +1,4 @@
-"""The operator's controller of one cluster over the fakes of World, with time in the test's hands."""
+"""The operator's controller of one cluster over the fakes of FakeEnvironment, with time in the test's hands."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import DrillSection, ObjectivesSection, RetentionSection, ScheduleSection
@@ -30,7 +31,6 @@ from fakes.codec import FakeDecoder
 from fakes.restorer import FakeRestorer
 from fakes.throwaway_member import FakeMemberHost
 from fakes.toolset import GivenToolset
-from scenarios.world import World
 
 
 def prod_target(**settings: Any) -> Target:
@@ -40,7 +40,7 @@ def prod_target(**settings: Any) -> Target:
 
 
 def cluster_scope(
-    world: World,
+    world: FakeEnvironment,
     target: Target,
     *,
     context: Context,
@@ -75,7 +75,7 @@ def scrape(scope: ClusterScope, series: Iterable[str]) -> dict[str, float | None
     return {each: shown.get(frozenset(each.split())) for each in series}
 
 
-class OperatorWorld(World):
+class OperatorHarness(FakeEnvironment):
     """`controller` works as `target` says; `looks` are the moments at which it wanted to look again."""
 
     upkeep_ports: Any = None
@@ -144,7 +144,7 @@ class OperatorWorld(World):
         return replace(self.ports, context=self.context.with_cancellation(stop))
 
 
-class DrillingWorld(OperatorWorld):
+class DrillingWorld(OperatorHarness):
     """A controller that drills every Sunday; `rooms` is where."""
 
     def __init__(self, directory: Path) -> None:

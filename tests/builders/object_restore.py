@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.objects.plan import ObjectOutcome, ObjectRestoreResult, PlannedObject
 from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.domain.objects.rules import RestoreApproval
@@ -19,7 +20,6 @@ from etcd_dr.workflows.objects.restore import ObjectRestorePorts, recheck_create
 from fakes.object_server import VERBS, FakeObjectServer, refusal
 from fakes.objects import document, found
 from fakes.stored_objects import Document
-from scenarios.world import World
 
 NAMESPACE = found("Namespace/shop")
 CONFIGS = [found(f"ConfigMap/{name}", data={"x": name}) for name in "abc"]
@@ -38,7 +38,7 @@ TROUBLES = {
 }
 
 
-class ObjectsWorld(World):
+class ObjectRestoreHarness(FakeEnvironment):
     """`told` is what the person hears while a restore waits, `pause` what happens then."""
 
     at_once = 1  # so that stories have one order
