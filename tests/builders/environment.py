@@ -1,14 +1,13 @@
-"""The world of every story over fakes: a clock, a store, an etcd of three members, and what workflows work with.
+"""A fake clock, store, codec and three-member etcd cluster, connected to the real workflows.
 
-    world = FakeEnvironment(tmp_path)
-    world.cluster["m2"].stream_fault = WrongTrailer()
-    outcome = world.take()
-    assert world.has_left_nothing
+    env = FakeEnvironment(tmp_path)
+    env.cluster["m2"].stream_fault = WrongTrailer()
+    outcome = env.take_snapshot()
 
-- Everything is sound until a test bends it.
-- A part is made when it is first used, so a story pays for nothing else. A part that is assigned before that takes its
-  place in all that is made of it: `world.store = FakeObjectStore(put_if_absent=False)`.
-- A capability adds its verbs in a subclass, and makes no clock, store or members of its own.
+Everything is healthy until a test injects a fault. Components are created on first use, so a test only pays for those
+that it needs. To replace a component, assign it before its first use:
+
+    env.store = FakeObjectStore(put_if_absent=False)
 """
 
 from __future__ import annotations
@@ -22,8 +21,10 @@ from pathlib import Path
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_files import AtomicFileSink
-from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.config.cluster import ChangesSection
+from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.records import canonical_json
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -33,12 +34,14 @@ from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, MemberGuard, SnapshotHooks
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 from fakes.change_feed import FakeChangeFeeds
 from fakes.clock import MORNING, CountingTokens, FakeClock
 from fakes.codec import FakeDecoder, FakeEncoder
+from fakes.context import fake_context
 from fakes.etcd import FakeCluster, FakeEtcdConnector
 from fakes.etcd_admin import FakeAdminConnector
 from fakes.etcd_database import EtcdDatabase
@@ -52,13 +55,17 @@ ALICE = "age1alice"
 
 
 class FakeEnvironment:
-    """`directory` is needed only by stories that use files. The database has `keys` keys; a snapshot costs by them."""
+    """The dependencies of the snapshot workflows.
+
+    `directory` is required only if the test uses files. `keys` is the number of keys in the database.
+    """
 
     layout = ClusterLayout(prefix="backups", cluster="prod")
     limits = SnapshotLimits()
 
     def __init__(self, directory: Path | None = None, *, keys: int = 200, now: datetime = MORNING) -> None:
-        self._directory, self._keys = directory, keys
+        self._directory = directory
+        self._keys = keys
         self.clock = FakeClock(now)
         self.tokens = CountingTokens()
         self.events = RecordingEvents()
@@ -70,7 +77,7 @@ class FakeEnvironment:
 
     @cached_property
     def directory(self) -> Path:
-        assert self._directory is not None, "this story uses files: give its world a directory"
+        assert self._directory is not None, "this test uses files: pass a directory to FakeEnvironment"
         return self._directory
 
     @cached_property
@@ -88,10 +95,10 @@ class FakeEnvironment:
 
     @cached_property
     def cluster(self) -> FakeCluster:
-        """m1 (the leader), m2 and m3, each with the database."""
+        """A cluster of m1 (the leader), m2 and m3, which all serve `database`."""
         cluster = FakeCluster.of_three(advance=self.clock.advance)
         cluster.hash_of = self._true_hash
-        _give(cluster, self.database)
+        _load_database(cluster, self.database)
         return cluster
 
     @cached_property
@@ -123,6 +130,15 @@ class FakeEnvironment:
         return read_catalog(self.archive)
 
     @property
+    def stored_snapshot_ids(self) -> list[SnapshotId]:
+        """The IDs in the catalog, oldest first."""
+        return [snapshot.id for snapshot in self.catalog.snapshots]
+
+    def catalog_at(self, now: datetime) -> Catalog:
+        """Read the catalog as a machine whose clock shows `now`."""
+        return read_catalog(self.archive.with_context(fake_context(clock=FakeClock(now))))
+
+    @property
     def ports(self) -> GivenToolset:
         return GivenToolset(
             connector=self.connector,
@@ -137,32 +153,34 @@ class FakeEnvironment:
         )
 
     def share(self, database: EtcdDatabase) -> None:
-        """Give every member this database."""
+        """Replace the database of every member."""
         self.database = database
-        _give(self.cluster, database)
+        _load_database(self.cluster, database)
 
-    def plant(self, planted: Snapshot, *, layout: ClusterLayout | None = None, data: bytes | None = None) -> Snapshot:
-        """Put a made-up snapshot (`fakes.catalog.snapshot`) into the store, in the order of the pipeline."""
+    def plant(self, snapshot: Snapshot, *, layout: ClusterLayout | None = None, data: bytes | None = None) -> Snapshot:
+        """Write a snapshot from `fakes.catalog` directly to the store, with the manifest last."""
         layout = layout or self.layout
-        self.store.plant(layout.data(planted.id), b"x" * planted.manifest.stored_size_bytes if data is None else data)
-        for proof in planted.verifications:
-            self.plant_proof(planted, proof, layout=layout)
-        if planted.pin is not None:
-            self.store.plant(layout.pin(planted.id), canonical_json(planted.pin))
-        self.store.plant(layout.manifest(planted.id), canonical_json(planted.manifest))
-        return planted
+        self.store.plant(layout.data(snapshot.id), b"x" * snapshot.manifest.stored_size_bytes if data is None else data)
+        for verification in snapshot.verifications:
+            self.plant_proof(snapshot, verification, layout=layout)
+        if snapshot.pin is not None:
+            self.store.plant(layout.pin(snapshot.id), canonical_json(snapshot.pin))
+        self.store.plant(layout.manifest(snapshot.id), canonical_json(snapshot.manifest))
+        return snapshot
 
-    def plant_proof(self, snapshot: Snapshot, proof: Verification, *, layout: ClusterLayout | None = None) -> None:
-        name = VerificationName(proof.level, proof.at, self.tokens.token())
-        self.store.plant(f"{(layout or self.layout).verifications(snapshot.id)}{name}", canonical_json(proof))
+    def plant_proof(
+        self, snapshot: Snapshot, verification: Verification, *, layout: ClusterLayout | None = None
+    ) -> None:
+        name = VerificationName(verification.level, verification.at, self.tokens.token())
+        self.store.plant(f"{(layout or self.layout).verifications(snapshot.id)}{name}", canonical_json(verification))
 
     def take(
-        self, *, labels: Mapping[str, str] | None = None, hooks: SnapshotHooks = NO_HOOKS, **order: object
+        self, *, labels: Mapping[str, str] | None = None, hooks: SnapshotHooks = NO_HOOKS, **options: object
     ) -> SnapshotOutcome:
-        """Take a snapshot a minute later; `order` are fields of `SnapshotOrder`."""
+        """Advance the clock by a minute and take a snapshot. `options` are fields of `TakeSnapshotRequest`."""
         self.clock.advance(60)
-        asked = TakeSnapshotRequest(reason="on-demand", taken_by="test", labels=labels or {}, fencing=7, **order)
-        return take_snapshot(asked, dependencies=self.ports, hooks=hooks)
+        request = TakeSnapshotRequest(reason="on-demand", taken_by="test", labels=labels or {}, fencing=7, **options)
+        return take_snapshot(request, dependencies=self.ports, hooks=hooks)
 
     def verify(
         self,
@@ -173,8 +191,8 @@ class FakeEnvironment:
         record: bool = True,
     ) -> VerifyOutcome:
         self.clock.advance(60)
-        ports = replace(self.ports, etcd=self.connector if live else None)
-        return verify_snapshot(snapshot, up_to=up_to, dependencies=ports, record=record)
+        dependencies = replace(self.ports, etcd=self.connector if live else None)
+        return verify_snapshot(snapshot, up_to=up_to, dependencies=dependencies, record=record)
 
     def fetch(self, snapshot: Snapshot, destination: Path, *, overwrite: bool = False) -> FetchedSnapshot:
         return fetch_snapshot(
@@ -186,9 +204,20 @@ class FakeEnvironment:
             overwrite=overwrite,
         )
 
+    def apply_retention(
+        self,
+        policy: RetentionPolicy,
+        *,
+        catalog: Catalog | None = None,
+        dry_run: bool = False,
+        changes: ChangesSection | None = None,
+    ) -> RetentionOutcome:
+        """Prune the store. Pass `catalog` to use a listing that was read earlier."""
+        return apply_retention(self.archive, catalog or self.catalog, policy=policy, dry_run=dry_run, changes=changes)
+
     @property
     def has_left_nothing(self) -> bool:
-        """Whether nothing of a snapshot is visible, under way, in scratch, or open."""
+        """Whether no snapshot objects, unfinished uploads, scratch files, streams or connections remain."""
         return not (
             [key for key in self.store.keys if key.startswith(self.layout.snapshots)]
             or list(self.store.unfinished_uploads(""))
@@ -198,13 +227,15 @@ class FakeEnvironment:
         )
 
     def _true_hash(self, revision: int, compact_revision: int) -> int:
-        """Answer HashKV as a member with this database would."""
+        """Return the HashKV result of a member that has this database."""
         body = self.database.to_bytes()
-        own = self.database.compact_revision
-        return boltdb.hash_kv(body, revision=revision, compact_revision=max(compact_revision, own)).hash
+        database_compact_revision = self.database.compact_revision
+        return boltdb.hash_kv(
+            body, revision=revision, compact_revision=max(compact_revision, database_compact_revision)
+        ).hash
 
 
-def _give(cluster: FakeCluster, database: EtcdDatabase) -> None:
+def _load_database(cluster: FakeCluster, database: EtcdDatabase) -> None:
     cluster.live_keys = {b"/registry/pods/": len(database.live_keys())}
     with cluster.changed:
         cluster.hold(database)

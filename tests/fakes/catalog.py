@@ -1,6 +1,6 @@
-"""Snapshots and catalogues as tests write them down: say what matters, the rest is sound and plain.
+"""Builders for snapshots and catalogs. By default, a snapshot is intact and verified.
 
-catalogue_of(snapshot("2026-08-20 03:00"), snapshot("2026-08-20 04:00", state="damaged"))
+catalog_of(snapshot("2026-08-20 03:00"), snapshot("2026-08-20 04:00", state="damaged"))
 """
 
 from __future__ import annotations
@@ -14,7 +14,15 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, UNSIGNED, SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.manifest import DatabaseFacts, EarlierSnapshot, Manifest, SourceFacts, StageFacts
+from etcd_dr.domain.snapshots.manifest import (
+    CompanionEntry,
+    CompanionsFacts,
+    DatabaseFacts,
+    EarlierSnapshot,
+    Manifest,
+    SourceFacts,
+    StageFacts,
+)
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
@@ -26,7 +34,7 @@ from etcd_dr.domain.snapshots.verification import (
 
 State = Literal["proven", "unproven", "stored", "damaged", "diverged", "inconclusive"]
 
-_PROOFS: dict[str, tuple[tuple[VerificationLevel, VerificationResult], ...]] = {
+_RESULTS_BY_STATE: dict[str, tuple[tuple[VerificationLevel, VerificationResult], ...]] = {
     "proven": (
         (VerificationLevel.STORED, VerificationResult.PASSED),
         (VerificationLevel.INTACT, VerificationResult.PASSED),
@@ -50,7 +58,7 @@ _PROOFS: dict[str, tuple[tuple[VerificationLevel, VerificationResult], ...]] = {
 
 
 def moment(text: str | datetime) -> datetime:
-    """Return `2026-08-20 03:00` as an aware moment, UTC unless it says otherwise."""
+    """Parse an ISO 8601 time such as `2026-08-20 03:00`. The time zone defaults to UTC."""
     parsed = text if isinstance(text, datetime) else datetime.fromisoformat(text)
     return parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)
 
@@ -72,9 +80,13 @@ def snapshot(
     stored: bytes | None = None,
     minutes: float = 0,
 ) -> Snapshot:
-    """Return a snapshot that took so many `minutes`. `plain` and `stored` are what its digests are made of; the revision grows with time.
+    """Build a snapshot without storing it.
 
-    `keys` are alive. `entries` are those of the log that the database has, None: the manifest is from before that was kept.
+    - `revision` defaults to the Unix time, so that later snapshots have higher revisions.
+    - `keys` is the number of live keys.
+    - `entries` is the consistent index. Manifests of older releases have None.
+    - `plain` and `stored` are the contents from which the digests and sizes are computed.
+    - `minutes` is the time from the start of the snapshot to its completion.
     """
     at = moment(taken_at)
     snapshot_id = SnapshotId.create(at, token or hashlib.sha256(at.isoformat().encode()).hexdigest()[:12])
@@ -108,43 +120,83 @@ def snapshot(
         stages=stages,
         commit="conditional",
     )
-    proofs = tuple(_proof(level, result, at) for level, result in _PROOFS[state])
-    return Snapshot.of(manifest, proofs, Pin(at=at, by="somebody", reason="before an upgrade") if pinned else None)
+    verifications = tuple(_verification(level, result, at) for level, result in _RESULTS_BY_STATE[state])
+    return Snapshot.of(
+        manifest, verifications, Pin(at=at, by="somebody", reason="before an upgrade") if pinned else None
+    )
+
+
+def daily_snapshots(first: str, last: str, *, state: State = "proven") -> list[Snapshot]:
+    """Build one snapshot per day from `first` to `last`, inclusive."""
+    return _series(moment(first), moment(last), timedelta(days=1), state)
+
+
+def hourly_snapshots(first: str, last: str, *, state: State = "proven") -> list[Snapshot]:
+    """Build one snapshot per hour from `first` to `last`, inclusive."""
+    return _series(moment(first), moment(last), timedelta(hours=1), state)
+
+
+def _series(first: datetime, last: datetime, interval: timedelta, state: State) -> list[Snapshot]:
+    count = (last - first) // interval + 1
+    return [snapshot(first + index * interval, state=state) for index in range(count)]
+
+
+def with_manifest(original: Snapshot, **fields: object) -> Snapshot:
+    """Return a copy of the snapshot with these manifest fields replaced."""
+    return original.with_records(manifest=original.manifest.replace(**fields))
+
+
+def companions_facts(*names: str, size_bytes: int = 1, stages: tuple[StageFacts, ...] = ()) -> CompanionsFacts:
+    """Build the manifest section that lists these companion files. `size_bytes` is the stored size of the archive."""
+    digest = Digest.of_sha256(bytes(32))
+    return CompanionsFacts(
+        plain_digest=digest,
+        plain_size_bytes=2 * size_bytes,
+        stored_digest=digest,
+        stored_size_bytes=size_bytes,
+        stages=stages,
+        files=tuple(CompanionEntry(name=name, size_bytes=1) for name in names),
+    )
 
 
 def with_proof(
-    one: Snapshot, level: VerificationLevel, result: VerificationResult = VerificationResult.PASSED, **more: Any
+    one: Snapshot, level: VerificationLevel, result: VerificationResult = VerificationResult.PASSED, **fields: Any
 ) -> Snapshot:
-    """Return the snapshot with one more proof, made from what is stored; `more` are its other fields, such as `at`."""
-    made = _proof(level, result, one.taken_at).replace(**{"made_from": VerificationOrigin.STORED_OBJECT} | more)
-    return one.with_records(verifications=(*one.verifications, made))
+    """Return a copy with another verification of the stored object. `fields` are fields of `Verification`."""
+    verification = _verification(level, result, one.taken_at).replace(
+        **{"made_from": VerificationOrigin.STORED_OBJECT} | fields
+    )
+    return one.with_records(verifications=(*one.verifications, verification))
 
 
 def catalog_of(*snapshots: Snapshot, cluster: str = "prod") -> Catalog:
-    """Return the catalogue of these snapshots, oldest first."""
+    """Build a catalog of these snapshots, sorted oldest first."""
     return Catalog(cluster, tuple(sorted(snapshots, key=lambda s: s.order)))
 
 
-def signed(one: Snapshot, by: str = "operator@prod", *, is_later: bool = False) -> Snapshot:
+def signed(original: Snapshot, by: str = "operator@prod", *, is_later: bool = False) -> Snapshot:
     """Return the snapshot with the signature of a trusted signer."""
-    return replace(one, signature=SignatureCheck(SignatureStatus.SIGNED, by, f"ssh-ed25519 {by}", is_attested=is_later))
+    return replace(
+        original, signature=SignatureCheck(SignatureStatus.SIGNED, by, f"ssh-ed25519 {by}", is_attested=is_later)
+    )
 
 
-def following(one: Snapshot, earlier: Snapshot) -> Snapshot:
-    """Return the snapshot with a manifest that names an earlier one, as those that are signed do."""
-    named = EarlierSnapshot(id=str(earlier.id), digest="0" * 64, signed_by="ssh-ed25519 AAAA")
-    return one.with_records(manifest=one.manifest.replace(previous=(named,)))
+def following(original: Snapshot, earlier: Snapshot) -> Snapshot:
+    """Return a copy whose manifest references an earlier snapshot, as signed manifests do."""
+    reference = EarlierSnapshot(id=str(earlier.id), digest="0" * 64, signed_by="ssh-ed25519 AAAA")
+    return original.with_records(manifest=original.manifest.replace(previous=(reference,)))
 
 
 def trusting_catalog(*snapshots: Snapshot, cluster: str = "prod") -> Catalog:
-    """Return the catalogue where signers are trusted by name: those that are not `signed` are kept apart."""
-    judged = [s if s.signature is not SIGNATURE_NOT_CHECKED else replace(s, signature=UNSIGNED) for s in snapshots]
-    found = catalog_of(*judged, cluster=cluster).snapshots
-    kept, apart = (tuple(s for s in found if s.signature.is_acceptable is enough) for enough in (True, False))
-    return Catalog(cluster, kept, unsigned=apart)
+    """Build a catalog with signature checks enabled. Snapshots without a trusted signature are listed in `unsigned`."""
+    checked = [s if s.signature is not SIGNATURE_NOT_CHECKED else replace(s, signature=UNSIGNED) for s in snapshots]
+    ordered = catalog_of(*checked, cluster=cluster).snapshots
+    trusted = tuple(s for s in ordered if s.signature.is_acceptable)
+    unsigned = tuple(s for s in ordered if not s.signature.is_acceptable)
+    return Catalog(cluster, trusted, unsigned=unsigned)
 
 
-def _proof(level: VerificationLevel, result: VerificationResult, at: datetime) -> Verification:
+def _verification(level: VerificationLevel, result: VerificationResult, at: datetime) -> Verification:
     return Verification(
         level=level, result=result, at=at, made_from=VerificationOrigin.SCRATCH, detail="", tool_version="0"
     )

@@ -1,20 +1,18 @@
-"""An etcd cluster in memory, to be bent: stop a member, take quorum away, spoil a stream, let a replica diverge.
+"""An in-memory etcd cluster with fault injection: stopped members, lost quorum, broken streams, diverged replicas.
 
-Rules this fake keeps:
-- It behaves as etcd does over the wire: without quorum `alarms` and linearizable reads time out while status,
-  HashKV, the local member list and snapshots still work; learners answer only status, local reads and snapshots
-  (interceptor.go, isRPCSupportedForLearner); streams come in messages of 32 KiB with `remaining_bytes` and end with
-  a message of 32 bytes, the SHA-256 (maintenance.go, Snapshot).
-- Nothing sleeps. Whatever would wait raises MemberTimeout at once and says through `advance` how long it would have
-  taken; give it the `advance` of a fake clock to see that time pass.
-- `FakeMember` is the server's side: tests change its fields at any time. `calls`, `open_connections` and
-  `open_streams` tell what was asked and what was left behind.
-- It is the only etcd in memory. Its other sides hold no state of the cluster: `etcd_admin` (what changes it),
-  `change_feed` (its watch), `member_probe` (its pages over HTTP), `served_etcd` (all this behind a socket).
+- It matches etcd's behavior on the wire. Without quorum, `alarms` and linearizable reads time out, while status,
+  HashKV, the local member list and snapshots still work. Learners serve only status, local reads and snapshots
+  (interceptor.go, isRPCSupportedForLearner). A snapshot stream consists of 32 KiB messages with `remaining_bytes`,
+  followed by a 32-byte SHA-256 trailer (maintenance.go, Snapshot).
+- It never sleeps. A call that would block passes its timeout to `advance` and raises MemberTimeout immediately.
+- `FakeMember` is the server state, which tests can change at any time. `calls` records the requests, and
+  `open_connections` and `open_streams` reveal leaks.
+- Other fakes use this cluster's state: `etcd_admin` (administration), `change_feed` (watches), `member_probe` (HTTP
+  endpoints) and `served_etcd` (a server on a socket).
 
     cluster = FakeCluster.of_three(database=b"...")
     cluster["m2"].stop()                                  # connection refused from now on
-    cluster["m3"].stream_fault = TruncateAfter(65_536)    # ends early, with OK
+    cluster["m3"].stream_fault = TruncateAfter(65_536)    # ends early with status OK
     connector = FakeEtcdConnector(cluster)
 """
 
@@ -45,27 +43,28 @@ from etcd_dr.ports.etcd import SnapshotChunk
 from fakes.etcd_history import EtcdHistory
 
 MESSAGE_BYTES = 32 * 1024
+_PAGE_BYTES = 4096
 _EMPTY_MESSAGE_SECONDS = 1 / 25_000
 _EMPTY_MESSAGES_BEFORE_TIMEOUT = 100_000
 
 
 @dataclass(frozen=True, slots=True)
 class StallAfter:
-    """The stream falls silent after this many bytes: MemberTimeout by the stall deadline."""
+    """The stream stalls after this many bytes, and raises MemberTimeout at the stall deadline."""
 
     sent_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
 class TruncateAfter:
-    """The stream ends early, and the server says OK."""
+    """The stream ends early with status OK."""
 
     sent_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
 class DieAfter:
-    """The member is killed while it sends: MemberUnreachable, and nothing answers afterwards, unless it `comes_back`."""
+    """The member is killed during the transfer, which raises MemberUnreachable. It stays down unless it `restarts`."""
 
     sent_bytes: int
     comes_back: bool = False
@@ -73,14 +72,14 @@ class DieAfter:
 
 @dataclass(frozen=True, slots=True)
 class EmptyMessagesAfter:
-    """Reading the database fails on the server, which then sends empty messages for ever (etcd up to 3.6)."""
+    """The server fails to read its database and sends empty messages forever (etcd up to 3.6)."""
 
     sent_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
 class WrongTrailer:
-    """All bytes arrive, followed by the digest of something else."""
+    """All data arrives, followed by an incorrect digest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,14 +89,14 @@ class MissingTrailer:
 
 @dataclass(frozen=True, slots=True)
 class FlippedBit:
-    """One bit is wrong on arrival; the trailer is that of the true bytes."""
+    """One bit is flipped in transit. The trailer matches the original data."""
 
     at_byte: int
 
 
 @dataclass(frozen=True, slots=True)
 class WrongRemaining:
-    """Every announcement of what is still to come is off by this many bytes."""
+    """`remaining_bytes` is off by this amount in every data message."""
 
     by_bytes: int
 
@@ -116,13 +115,18 @@ StreamFault = (
 
 @dataclass(slots=True)
 class FakeMember:
-    """One member as the server knows itself; every field may be changed by a test.
+    """The server state of a member. Tests can change every field.
 
-    `refuses`: nothing listens. `hangs`: accepts and never answers. `denies`: the user lacks the right. `tls_problem`:
-    the handshake fails with this sentence. `errors` maps a method's name to what it raises instead.
-    `peer_urls` empty: port 2380 of its host. `leader_changes`: so many of its next linearizable reads are cut off by the end of an election.
-    `is_called_voter`: a learner whose address was changed on 3.5, which every list and its own status call a voter.
-    `sees` replaces the member list that this member reports. `hash_flaw` is XORed into its hashes: a diverged replica.
+    - `is_called_voter`: a learner is reported as a voter, as happens on etcd 3.5 after its peer URL is updated.
+    - `peer_urls`: defaults to port 2380 of the member's host.
+    - `member_list_override`: replaces the member list that this member reports.
+    - `hash_flaw`: is XORed into the member's hashes to simulate a diverged replica.
+    - `refuses`: connections are refused.
+    - `hangs`: connections are accepted, but requests time out.
+    - `denies`: requests fail with "permission denied".
+    - `tls_problem`: the TLS handshake fails with this message.
+    - `leader_changes`: this many linearizable reads fail with "leader changed".
+    - `errors`: the error to raise, by method name.
     """
 
     name: str
@@ -155,7 +159,7 @@ class FakeMember:
 
     @property
     def row(self) -> Member:
-        """The member's row in a member list."""
+        """The member's entry in a member list."""
         host = self.endpoint.partition("://")[2].rpartition(":")[0]
         peer_urls = self.peer_urls or (f"https://{host}:2380",)
         return Member(self.id, self.name, peer_urls, (self.endpoint,), self.is_listed_learner)
@@ -169,24 +173,32 @@ class FakeMember:
         return not (self.refuses or self.hangs)
 
     def stop(self) -> None:
-        """End the process: connections are refused."""
+        """Stop the process, so that connections are refused."""
         self.refuses = True
 
     def start(self) -> None:
-        """Bring the process back with its data."""
+        """Restart the process with its existing data."""
         self.refuses = self.hangs = False
 
     def diverge(self) -> None:
-        """Make this replica hold other data under the same revisions."""
+        """Make this replica report different hashes for the same revisions."""
         self.hash_flaw = 0xBADC0DE
+
+    def corrupt_database(self) -> None:
+        """Zero a page in the middle of the database. The snapshot stream still has a matching trailer."""
+        offset = len(self.database) // 2 // _PAGE_BYTES * _PAGE_BYTES
+        self.database = self.database[:offset] + bytes(_PAGE_BYTES) + self.database[offset + _PAGE_BYTES :]
 
 
 class FakeCluster:
-    """Members that know one another. `leader` is a name or None; without quorum nobody knows a leader.
+    """The members of a cluster and their shared state.
 
-    `hash_of(revision, compact_revision)` is the true HashKV; give the hash of a real database file to prove it.
-    `history` is the keyspace, and `leases` its granted seconds by id. `live_keys` says how many keys are counted under
-    each prefix, so that thousands come and go without being written. `on_call` is told of each call before it is served.
+    - `leader`: the leader's name, or None. Without quorum, no member reports a leader.
+    - `hash_of(revision, compact_revision)`: the HashKV result. To verify snapshots, compute it from a database file.
+    - `history`: the keyspace.
+    - `leases`: the granted TTL in seconds, by lease ID.
+    - `live_keys`: the key count by prefix, so that tests can simulate thousands of keys without writing them.
+    - `on_call(endpoint, method)`: is called before each request is served.
     """
 
     def __init__(
@@ -200,7 +212,7 @@ class FakeCluster:
         self.members = list(members)
         self.cluster_id = cluster_id
         self.leader = leader or next((m.name for m in members if not m.is_learner), None)
-        self.hash_of = hash_of or _made_up_hash
+        self.hash_of = hash_of or _placeholder_hash
         self.advance = advance or _ignore_time
         self.raised_alarms: list[Alarm] = []
         self.history = EtcdHistory()
@@ -208,7 +220,7 @@ class FakeCluster:
         self.live_keys: dict[bytes, int] = {}
         self.removed: set[int] = set()
         self.changed = threading.Condition()
-        """Held while the keyspace or the leader changes, and notified afterwards: a watch waits for it."""
+        """Held while the keyspace or the leader changes, and then notified. Watches wait on this condition."""
         self.on_call: Callable[[str, str], object] = lambda endpoint, method: None
         self.calls: list[tuple[str, str]] = []
         self._open: dict[str, Counter[str]] = {"connection": Counter(), "stream": Counter()}
@@ -216,16 +228,16 @@ class FakeCluster:
 
     @property
     def open_connections(self) -> Counter[str]:
-        """How many connections are open now, by endpoint."""
+        """The number of open connections, by endpoint."""
         return self.count("connection")
 
     @property
     def open_streams(self) -> Counter[str]:
-        """How many snapshot streams are open now, by endpoint."""
+        """The number of open snapshot streams, by endpoint."""
         return self.count("stream")
 
     def count(self, kind: str, endpoint: str = "", change: int = 0) -> Counter[str]:
-        """Count one more or one less; many threads do, while others look. Return how many there are by endpoint."""
+        """Adjust a counter of open resources, and return a copy of the counts by endpoint. This is thread-safe."""
         with self._mutex:
             if change:
                 self._open[kind][endpoint] += change
@@ -244,11 +256,11 @@ class FakeCluster:
         return tuple(m.endpoint for m in self.members)
 
     def at(self, endpoint: str) -> FakeMember | None:
-        """Return the member behind an endpoint, or None."""
+        """Return the member with this endpoint, or None."""
         return next((m for m in self.members if m.endpoint == endpoint), None)
 
     def reach(self, endpoint: str, deadline: float) -> FakeMember:
-        """Return the member that a connection leads to, or raise what keeps it from being made."""
+        """Return the member with this endpoint, or raise the error that a connection attempt would cause."""
         member = self.at(endpoint)
         if member is None or member.refuses:
             raise MemberUnreachable("connection refused", subject=endpoint)
@@ -259,23 +271,33 @@ class FakeCluster:
             raise _timed_out(endpoint, deadline)
         return member
 
+    def stop(self, *names: str) -> None:
+        for name in names:
+            self[name].stop()
+
+    def callees(self, method: str) -> list[str]:
+        """Return the name of the member that received each call of `method`, in call order."""
+        names = {member.endpoint: member.name for member in self.members}
+        return [names[endpoint] for endpoint, called in self.calls if called == method]
+
     def add_learner(self, name: str) -> FakeMember:
         """Add a learner in the leader's state and return it."""
         model = self.members[0]
         learner = named_member(name, database=model.database, is_learner=True)
-        learner.revision, learner.compact_revision = model.revision, model.compact_revision
+        learner.revision = model.revision
+        learner.compact_revision = model.compact_revision
         self.members.append(learner)
         return learner
 
     def write(self, revisions: int = 1) -> None:
-        """Let the cluster commit writes; members that are down or cut off stay behind."""
+        """Commit this many writes. Stopped and partitioned members do not apply them."""
         for member in self._connected():
             member.revision += revisions
             member.raft_index += revisions
             member.raft_applied_index += revisions
 
     def commit(self, *operations: tuple[bytes, bytes | None], lease: int = 0) -> int:
-        """Put, or with None delete, several keys in one transaction; return the revision."""
+        """Write keys in one transaction and return its revision. A value of None deletes the key."""
         with self.changed:
             before = self.history.revision = self.revision
             self.write(self.history.transact(list(operations), lease=lease) - before)
@@ -287,12 +309,13 @@ class FakeCluster:
         with self.changed:
             self.history = history.copy()
             for member in self.members:
-                member.revision, member.compact_revision = history.revision, history.compact_revision
+                member.revision = history.revision
+                member.compact_revision = history.compact_revision
             self.changed.notify_all()
 
     @property
     def revision(self) -> int:
-        """The newest one that was committed."""
+        """The latest committed revision."""
         return max(member.revision for member in self.members)
 
     def compact(self, revision: int) -> None:
@@ -303,7 +326,7 @@ class FakeCluster:
                 member.compact_revision = max(member.compact_revision, revision)
 
     def elect(self, name: str | None) -> None:
-        """Let this member lead, or none; without a leader every watch ends."""
+        """Set the leader. None leaves the cluster without a leader, which cancels all watches."""
         with self.changed:
             self.leader = name
             self.changed.notify_all()
@@ -313,13 +336,13 @@ class FakeCluster:
         self.raised_alarms.append(Alarm(self[name].id, kind))
 
     def has_quorum(self, seen_from: FakeMember) -> bool:
-        """Tell whether this member reaches a majority of the voters."""
+        """Return whether this member can reach a majority of the voters."""
         voters = [m for m in self.members if not m.is_learner]
         reached = {m.name for m in self._connected()} if not seen_from.is_partitioned else {seen_from.name}
         return seen_from.is_up and sum(m.name in reached for m in voters) >= quorum_size(len(voters))
 
     def leader_id(self, seen_from: FakeMember) -> int:
-        """Return the leader's id as this member knows it: 0 without quorum or while there is none."""
+        """Return the leader ID that this member reports, which is 0 without quorum or without a leader."""
         leader = self[self.leader] if self.leader else None
         if leader is None or not leader.is_up or leader.is_partitioned or not self.has_quorum(seen_from):
             return 0
@@ -330,10 +353,14 @@ class FakeCluster:
 
 
 class FakeEtcdConnector:
-    """Connects to the members of a FakeCluster; an endpoint that nobody has is refused when it is called."""
+    """Connects to the members of a FakeCluster. An unknown endpoint fails at the first request.
+
+    To intercept requests, set `client_class` to a subclass of FakeEtcdMember.
+    """
 
     def __init__(self, cluster: FakeCluster, *, endpoints: Sequence[str] | None = None) -> None:
         self.cluster = cluster
+        self.client_class: type[FakeEtcdMember] = FakeEtcdMember
         self._endpoints = tuple(cluster.endpoints if endpoints is None else endpoints)
 
     @property
@@ -343,11 +370,11 @@ class FakeEtcdConnector:
     def connect(self, endpoint: str) -> FakeEtcdMember:
         if not endpoint.startswith(("http://", "https://")):
             raise ConfigError("invalid endpoint URL", subject=endpoint)
-        return FakeEtcdMember(self.cluster, endpoint)
+        return self.client_class(self.cluster, endpoint)
 
 
 class FakeConnection:
-    """What every call to a member goes through, whatever it asks for."""
+    """The base class of the fake clients. It records requests and applies the member's faults."""
 
     def __init__(self, cluster: FakeCluster, endpoint: str) -> None:
         self._cluster = cluster
@@ -365,7 +392,7 @@ class FakeConnection:
         self._is_open = False
 
     def _serve(self, method: str, deadline: float) -> FakeMember:
-        """Return the member for a call that it answers by itself, also as a learner."""
+        """Return the member for a request that needs no quorum and that learners also serve."""
         if not self._is_open:
             raise EtcdError("the connection was closed", subject=self.endpoint, context={"reason": "closed"})
         self._cluster.calls.append((self.endpoint, method))
@@ -390,16 +417,16 @@ class FakeConnection:
         if member.is_listed_learner:
             raise self._refused("rpc not supported for learner", "learner")
         if needs_quorum:
-            self._need_quorum(member, deadline)
+            self._require_quorum(member, deadline)
         return member
 
-    def _need_quorum(self, member: FakeMember, deadline: float) -> None:
+    def _require_quorum(self, member: FakeMember, deadline: float) -> None:
         if not self._cluster.leader_id(member):
             self._cluster.advance(deadline)
             raise _timed_out(self.endpoint, deadline)
 
-    def _refused(self, said: str, reason: str) -> EtcdError:
-        return EtcdError(f"etcdserver: {said}", subject=self.endpoint, context={"reason": reason})
+    def _refused(self, message: str, reason: str) -> EtcdError:
+        return EtcdError(f"etcdserver: {message}", subject=self.endpoint, context={"reason": reason})
 
     def _unavailable(self, revision: int, reason: str) -> RevisionUnavailable:
         return RevisionUnavailable(
@@ -414,7 +441,8 @@ class FakeEtcdMember(FakeConnection):
 
     def status(self, *, deadline: float) -> MemberStatus:
         member = self._serve("status", deadline)
-        cluster, leader_id = self._cluster, self._cluster.leader_id(member)
+        cluster = self._cluster
+        leader_id = cluster.leader_id(member)
         alarms = [f"memberID:{a.member_id} alarm:{a.kind} " for a in cluster.raised_alarms]
         return MemberStatus(
             cluster_id=member.cluster_id or cluster.cluster_id,
@@ -436,7 +464,7 @@ class FakeEtcdMember(FakeConnection):
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         member = self._serve_voter("member_list", deadline)
         if linearizable and not member.version.startswith("3.4."):
-            self._need_quorum(member, deadline)
+            self._require_quorum(member, deadline)
         rows = sorted((m.row for m in self._cluster.members), key=lambda row: row.id)
         return member.sees or MemberList(member.cluster_id or self._cluster.cluster_id, tuple(rows))
 
@@ -446,13 +474,13 @@ class FakeEtcdMember(FakeConnection):
 
     def hash_kv(self, *, revision: int, deadline: float) -> HashKv:
         member = self._serve_voter("hash_kv", deadline)
-        wanted = revision or member.revision
-        if wanted > member.revision:
-            raise self._unavailable(wanted, "future")
-        if wanted < member.compact_revision:
-            raise self._unavailable(wanted, "compacted")
-        value = self._cluster.hash_of(wanted, member.compact_revision) ^ member.hash_flaw
-        return HashKv(value, wanted, member.compact_revision)
+        requested = revision or member.revision
+        if requested > member.revision:
+            raise self._unavailable(requested, "future")
+        if requested < member.compact_revision:
+            raise self._unavailable(requested, "compacted")
+        value = self._cluster.hash_of(requested, member.compact_revision) ^ member.hash_flaw
+        return HashKv(value, requested, member.compact_revision)
 
     def read(self, *, linearizable: bool, deadline: float) -> int:
         if not linearizable:
@@ -468,13 +496,14 @@ class FakeEtcdMember(FakeConnection):
     def count_keys(self, *, prefix: bytes = b"", deadline: float) -> KeyCount:
         member = self._serve_voter("count_keys", deadline, needs_quorum=True)
         cluster = self._cluster
-        keys = sum(count for under, count in cluster.live_keys.items() if under.startswith(prefix))
+        keys = sum(count for key_prefix, count in cluster.live_keys.items() if key_prefix.startswith(prefix))
         return KeyCount(keys, cluster.revision, member.raft_term, member.cluster_id or cluster.cluster_id)
 
     def first_key(self, *, since: bytes, deadline: float) -> bytes | None:
         self._serve_voter("first_key", deadline, needs_quorum=True)
         return min(
-            (under for under, count in self._cluster.live_keys.items() if count and under >= since), default=None
+            (key_prefix for key_prefix, count in self._cluster.live_keys.items() if count and key_prefix >= since),
+            default=None,
         )
 
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> FakeSnapshotStream:
@@ -487,7 +516,7 @@ class FakeEtcdMember(FakeConnection):
 
 
 class FakeSnapshotStream:
-    """Implements ports.etcd.SnapshotStream over the member's bytes and its fault."""
+    """Implements ports.etcd.SnapshotStream, and applies the member's `stream_fault`."""
 
     def __init__(
         self,
@@ -530,20 +559,21 @@ class FakeSnapshotStream:
             raise Cancelled("the snapshot stream was canceled", subject=self._endpoint)
 
     def _messages(self, member: FakeMember) -> Iterator[SnapshotChunk]:
-        fault, data = member.stream_fault, member.database
+        fault = member.stream_fault
+        data = member.database
         sent = 0
         for chunk in honest_messages(data, trailer=not isinstance(fault, MissingTrailer)):
             match fault:
                 case StallAfter(limit) | TruncateAfter(limit) | DieAfter(limit) | EmptyMessagesAfter(limit):
                     if sent + len(chunk.blob) > limit:
-                        yield from self._go_wrong(member, fault, remaining_bytes=len(data) - sent)
+                        yield from self._interrupt(member, fault, remaining_bytes=len(data) - sent)
                         return
                     yield chunk
                 case _:
-                    yield _spoiled(chunk, fault, offset=sent, is_trailer=sent == len(data))
+                    yield _apply_fault(chunk, fault, offset=sent, is_trailer=sent == len(data))
             sent += len(chunk.blob)
 
-    def _go_wrong(
+    def _interrupt(
         self,
         member: FakeMember,
         fault: StallAfter | TruncateAfter | DieAfter | EmptyMessagesAfter,
@@ -551,7 +581,7 @@ class FakeSnapshotStream:
         remaining_bytes: int,
     ) -> Iterator[SnapshotChunk]:
         if isinstance(fault, StallAfter):
-            raise self._silence(self._stall_deadline)
+            raise self._stall_error(self._stall_deadline)
         if isinstance(fault, DieAfter):
             if fault.comes_back:
                 member.stream_fault = None
@@ -562,15 +592,15 @@ class FakeSnapshotStream:
             for _ in range(_EMPTY_MESSAGES_BEFORE_TIMEOUT):
                 self._cluster.advance(_EMPTY_MESSAGE_SECONDS)
                 yield SnapshotChunk(b"", remaining_bytes)
-            raise self._silence(self._total_deadline)
+            raise self._stall_error(self._total_deadline)
 
-    def _silence(self, seconds: float) -> MemberTimeout:
+    def _stall_error(self, seconds: float) -> MemberTimeout:
         self._cluster.advance(seconds)
         return MemberTimeout(f"the snapshot stream stalled for {seconds:g} s", subject=self._endpoint)
 
 
 def honest_messages(data: bytes, *, trailer: bool = True) -> Iterator[SnapshotChunk]:
-    """Yield what a healthy etcd sends for these database bytes (maintenance.go, Snapshot)."""
+    """Yield the messages that a healthy etcd sends for this database (maintenance.go, Snapshot)."""
     for offset in range(0, len(data), MESSAGE_BYTES):
         blob = data[offset : offset + MESSAGE_BYTES]
         yield SnapshotChunk(blob, len(data) - offset - len(blob))
@@ -579,17 +609,17 @@ def honest_messages(data: bytes, *, trailer: bool = True) -> Iterator[SnapshotCh
 
 
 def snapshot_file(data: bytes) -> bytes:
-    """Return the file that a snapshot of these database bytes is: the bytes and their SHA-256."""
+    """Return the snapshot file for a database: its contents followed by their SHA-256."""
     return data + hashlib.sha256(data).digest()
 
 
 def named_member(name: str, *, database: bytes = b"", is_learner: bool = False) -> FakeMember:
-    """Return a member at https://<name>.example:2379 with an id made from its name."""
+    """Return a member at https://<name>.example:2379, with an ID derived from its name."""
     member_id = zlib.crc32(name.encode()) << 32 | zlib.crc32(name[::-1].encode())
     return FakeMember(name, member_id, f"https://{name}.example:2379", is_learner=is_learner, database=database)
 
 
-def _spoiled(chunk: SnapshotChunk, fault: StreamFault | None, *, offset: int, is_trailer: bool) -> SnapshotChunk:
+def _apply_fault(chunk: SnapshotChunk, fault: StreamFault | None, *, offset: int, is_trailer: bool) -> SnapshotChunk:
     match fault:
         case WrongTrailer() if is_trailer:
             return replace(chunk, blob=hashlib.sha256(chunk.blob).digest())
@@ -607,9 +637,9 @@ def _timed_out(endpoint: str, deadline: float) -> MemberTimeout:
     return MemberTimeout(f"the request timed out after {deadline:g} s", subject=endpoint)
 
 
-def _made_up_hash(revision: int, compact_revision: int) -> int:
+def _placeholder_hash(revision: int, compact_revision: int) -> int:
     return zlib.crc32(f"{revision}/{compact_revision}".encode())
 
 
 def _ignore_time(seconds: float) -> None:
-    """Stand in for a clock when the test does not look at one."""
+    """Replace `advance` in tests that have no clock."""

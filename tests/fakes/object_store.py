@@ -1,18 +1,16 @@
-"""An object store in memory that keeps the contract of the port, and breaks it only where a test says so.
+"""An in-memory object store that follows the port's contract until a test injects a fault.
 
-Rules this fake keeps:
-- An object appears whole or not at all; uploads that were not committed are listed as unfinished.
-- Whatever goes wrong is switched on by name: fields of `faults`, or `fail` for any operation. Nothing sleeps:
-  slowness is a callback (`faults.on_chunk`) that may advance a fake clock or wait for another thread.
-- Several threads may use it: whatever looks and then changes holds one lock, and no callback of `faults` is called in it.
-- `calls` says what was asked, in order, for tests of the order of writes ("the manifest is last"); `deleted` keeps what
-  was removed, so that a test can bring it back.
+- Writes are atomic. Uncommitted uploads are listed as unfinished.
+- To inject a fault, set a field of `faults` or call `fail`. The store never sleeps. To simulate a slow store, use
+  `faults.on_chunk` to advance a fake clock or to wait for another thread.
+- The store is thread-safe. The callbacks in `faults` run without the lock.
+- `calls` records the requests in order. `deleted` keeps the deleted objects, so that a test can restore them.
 
     store = FakeObjectStore()
-    store.faults.upload_dies_after_bytes = 65_536      # StoreUnreachable in the middle of an upload
-    store.fail("put", StoreDenied("no right to write")) # the next put, and only that one
-    store.lock("v1/prod/…/data", until=tomorrow)        # delete raises ObjectLocked until then
-    store.flip_bit("v1/prod/…/data", offset=4_096)      # what a bad disk does
+    store.faults.upload_dies_after_bytes = 65_536    # StoreUnreachable during an upload
+    store.fail("put", StoreDenied("access denied"))  # only the next put fails
+    store.lock("v1/prod/…/data", until=tomorrow)     # delete raises ObjectLocked until then
+    store.flip_bit("v1/prod/…/data", offset=4_096)   # disk corruption
 """
 
 from __future__ import annotations
@@ -24,6 +22,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import count
+from typing import Literal
 
 from etcd_dr.adapters.stores import is_valid_key, validate_folder, validate_key, validate_prefix
 from etcd_dr.errors import (
@@ -43,9 +42,15 @@ BEGINNING = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
 
 @dataclass
 class Faults:
-    """Standing faults. `upload_dies_after_bytes` and `read_breaks_after_bytes` count within one upload or read;
-    `capacity_bytes` bounds everything stored and in flight; `on_chunk` is called with (operation, key) per chunk.
-    `has_no_probe`: the credentials may not write the object that guarantees are found out with."""
+    """Faults that stay active until the test resets them.
+
+    - `upload_dies_after_bytes`, `read_breaks_after_bytes`: each transfer fails after this many bytes.
+    - `capacity_bytes`: limits the total size of the objects and unfinished uploads.
+    - `on_chunk(operation, key)`: is called for each chunk that is read or written.
+    - `between_check_and_put(key)`: is called in the race window of a store without conditional writes.
+    - `is_unreachable`: every request fails.
+    - `has_no_probe`: the credentials cannot write the probe object that detects the store's guarantees.
+    """
 
     upload_dies_after_bytes: int | None = None
     read_breaks_after_bytes: int | None = None
@@ -57,7 +62,7 @@ class Faults:
 
 
 @dataclass
-class _Held:
+class _StoredObject:
     body: bytes
     modified_at: datetime
     locked_until: datetime | None = None
@@ -65,7 +70,7 @@ class _Held:
 
 
 class FakeObjectStore:
-    """`put_if_absent=False` makes it a store that ignores If-None-Match: racing writers of one key all win."""
+    """With `put_if_absent=False`, the store ignores If-None-Match, so concurrent writers of a key all succeed."""
 
     signatures: Signatures = NO_SIGNATURES
 
@@ -83,32 +88,32 @@ class FakeObjectStore:
         self._put_if_absent = put_if_absent
         self._object_lock = object_lock
         self._now = now
-        self._chunk_bytes = chunk_bytes
-        self._objects: dict[str, _Held] = {}
+        self.chunk_bytes = chunk_bytes
+        self._objects: dict[str, _StoredObject] = {}
         self._uploads: dict[str, _FakeUpload] = {}
         self.deleted: list[tuple[str, bytes]] = []
-        self._lost_answers: set[str] = set()
-        self._closed: dict[str, EtcdDrError] = {}
-        self._planned_keys: dict[str, EtcdDrError] = {}
+        self._dropped_responses: set[str] = set()
+        self._prefix_errors: dict[str, EtcdDrError] = {}
+        self._put_errors: dict[str, EtcdDrError] = {}
         self._undeletable: dict[str, EtcdDrError] = {}
-        self._planned: defaultdict[str, list[EtcdDrError]] = defaultdict(list)
+        self._queued_errors: defaultdict[str, list[EtcdDrError]] = defaultdict(list)
         self._tokens = count(1)
         self._mutex = threading.RLock()
 
     def fail(self, operation: str, error: EtcdDrError, *, times: int = 1) -> None:
         """Raise `error` from the next `times` calls of `operation`: a method of the port, `write` or `commit`."""
         with self._mutex:
-            self._planned[operation] += [error] * times
+            self._queued_errors[operation] += [error] * times
 
     def fail_key(self, name: str, error: EtcdDrError) -> None:
-        """Raise `error` from the next put of an object whose key ends so."""
+        """Raise `error` from the next put whose key ends with `name`."""
         with self._mutex:
-            self._planned_keys[name] = error
+            self._put_errors[name] = error
 
     def close_folder(self, prefix: str, error: EtcdDrError) -> None:
-        """Raise `error` whenever something below is listed, read or written, as a policy does that leaves it out."""
+        """Raise `error` from every request under this prefix, like a bucket policy that excludes it."""
         with self._mutex:
-            self._closed[prefix] = error
+            self._prefix_errors[prefix] = error
 
     def refuse_deletion(self, key: str, error: EtcdDrError) -> None:
         """Raise `error` from every deletion of this object."""
@@ -116,93 +121,108 @@ class FakeObjectStore:
             self._undeletable[key] = error
 
     def lose_answer(self, name: str) -> None:
-        """Carry out the next put of an object whose key ends so, and raise StoreUnreachable all the same."""
+        """Complete the next put whose key ends with `name`, and then raise StoreUnreachable."""
         with self._mutex:
-            self._lost_answers.add(name)
+            self._dropped_responses.add(name)
+
+    def on_first_chunk(self, operation: Literal["read", "write"], action: Callable[[], object]) -> None:
+        """Run `action` once, at the start of the next streamed read or write.
+
+        This also reduces the chunk size, so that even a small object has more chunks to read after the action.
+        """
+
+        def run_once(current_operation: str, key: str) -> None:
+            if current_operation == operation:
+                self.faults.on_chunk = None
+                action()
+
+        self.faults.on_chunk = run_once
+        self.chunk_bytes = 1000
 
     def lock(self, key: str, *, until: datetime | None = None, legal_hold: bool = False) -> None:
         """Put retention or a legal hold on a stored object."""
-        held = self._held(key)
-        held.locked_until, held.legal_hold = until, legal_hold
+        entry = self._find(key)
+        entry.locked_until = until
+        entry.legal_hold = legal_hold
 
     def flip_bit(self, key: str, *, offset: int, bit: int = 0) -> None:
-        """Change one bit of what is stored, as a bad disk does."""
-        body = bytearray(self._held(key).body)
+        """Flip one bit of a stored object."""
+        body = bytearray(self._find(key).body)
         body[offset] ^= 1 << bit
-        self._held(key).body = bytes(body)
+        self._find(key).body = bytes(body)
 
     def truncate(self, key: str, *, size_bytes: int) -> None:
-        """Keep only the first bytes of what is stored."""
-        self._held(key).body = self._held(key).body[:size_bytes]
+        """Truncate a stored object."""
+        self._find(key).body = self._find(key).body[:size_bytes]
 
     def lose(self, key: str) -> None:
-        """Forget an object, whatever its locks."""
+        """Remove an object, even if it is locked."""
         with self._mutex:
             del self._objects[key]
 
     def plant(self, key: str, body: bytes, *, modified_at: datetime | None = None) -> None:
-        """Store an object as another program would: any name, no checks, no record in `calls`."""
+        """Write an object directly, without key validation, faults or an entry in `calls`."""
         with self._mutex:
-            self._objects[key] = _Held(body, modified_at or self._now())
+            self._objects[key] = _StoredObject(body, modified_at or self._now())
 
     def plant_unfinished(self, key: str, *, begun_at: datetime) -> UnfinishedUpload:
-        """Leave behind what a killed process leaves behind."""
+        """Create an unfinished upload, as a killed process would."""
         return self._open_upload(key, begun_at=begun_at).facts
 
     @property
     def keys(self) -> list[str]:
-        """Every key that is visible, hidden names included."""
+        """The keys of all objects, including invalid keys that `list` omits."""
         with self._mutex:
             return sorted(self._objects)
 
     def body(self, key: str) -> bytes:
-        """What is stored, past every fault."""
-        return self._held(key).body
+        """Return an object's contents, bypassing all faults."""
+        return self._find(key).body
 
     def url(self, key: str = "") -> str:
         return f"fake://store/{key}"
 
     def guarantees(self) -> StoreGuarantees:
-        self._begin("guarantees")
-        seen = "conditional writes are supported" if self._put_if_absent else "the store ignores If-None-Match"
+        self._handle_request("guarantees")
+        detail = "conditional writes are supported" if self._put_if_absent else "the store ignores If-None-Match"
         can_write = not self.faults.has_no_probe
-        return StoreGuarantees(self._put_if_absent, self._object_lock, seen, can_write=can_write)
+        return StoreGuarantees(self._put_if_absent, self._object_lock, detail, can_write=can_write)
 
     def advice(self) -> str:
-        self._begin("advice")
+        self._handle_request("advice")
         return ""
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
-        self._begin("put", validate_key(key, store=self.url()))
+        self._handle_request("put", validate_key(key, store=self.url()))
         with self._mutex:
-            for name in [name for name in self._planned_keys if key.endswith(name)]:
-                raise self._planned_keys.pop(name)
+            for name in [name for name in self._put_errors if key.endswith(name)]:
+                raise self._put_errors.pop(name)
             if self._put_if_absent:
                 stored = self._place(key, bytes(body), if_absent=if_absent)
-                for name in [name for name in self._lost_answers if key.endswith(name)]:
-                    self._lost_answers.remove(name)
+                for name in [name for name in self._dropped_responses if key.endswith(name)]:
+                    self._dropped_responses.remove(name)
                     raise self._unreachable(key)
                 return stored
-            taken = key in self._objects
+            exists = key in self._objects
         if self.faults.between_look_and_put:
             self.faults.between_look_and_put(key)
-        if taken and if_absent:
+        if exists and if_absent:
             raise self._exists(key)
         with self._mutex:
             return self._place(key, bytes(body), if_absent=False)
 
     def check_writable(self, key: str) -> None:
-        self._begin("check_writable", validate_key(key, store=self.url()))
+        self._handle_request("check_writable", validate_key(key, store=self.url()))
         with self._mutex:
-            self._need_room(key, 1)
+            self._require_capacity(key, 1)
 
     def begin_upload(self, key: str) -> _FakeUpload:
-        self._begin("begin_upload", validate_key(key, store=self.url()))
+        self._handle_request("begin_upload", validate_key(key, store=self.url()))
         return self._open_upload(key, begun_at=self._now())
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        self._begin("get", validate_key(key, store=self.url()))
-        body = self._held(key).body
+        self._handle_request("get", validate_key(key, store=self.url()))
+        body = self._find(key).body
         if len(body) > limit_bytes:
             raise StoreError(
                 f"the object is too large ({len(body)} bytes, expected at most {limit_bytes})",
@@ -213,81 +233,81 @@ class FakeObjectStore:
 
     @contextmanager
     def read(self, key: str) -> Iterator[Iterator[bytes]]:
-        self._begin("read", validate_key(key, store=self.url()))
-        yield self._chunks(key, self._held(key).body)
+        self._handle_request("read", validate_key(key, store=self.url()))
+        yield self._chunks(key, self._find(key).body)
 
     def head(self, key: str) -> StoreEntry:
-        self._begin("head", validate_key(key, store=self.url()))
+        self._handle_request("head", validate_key(key, store=self.url()))
         return self._facts(key)
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        self._begin("list", validate_prefix(prefix, store=self.url()))
+        self._handle_request("list", validate_prefix(prefix, store=self.url()))
         for key in self.keys if on_omitted else ():
             if key.startswith(prefix) and not is_valid_key(key) and not key.endswith("/"):
                 on_omitted(key)
         for key in self._visible(prefix):
-            held = self._objects.get(key)
-            if held is not None:
-                # As with S3, a listing says nothing about retention.
-                yield StoreEntry(key, len(held.body), held.modified_at)
+            entry = self._objects.get(key)
+            if entry is not None:
+                # As in S3, a listing does not include retention dates.
+                yield StoreEntry(key, len(entry.body), entry.modified_at)
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        self._begin("list_folders", validate_folder(prefix, store=self.url()))
-        rests = (key[len(prefix) :] for key in self._visible(prefix))
-        yield from sorted({rest.split("/", 1)[0] for rest in rests if "/" in rest})
+        self._handle_request("list_folders", validate_folder(prefix, store=self.url()))
+        suffixes = (key[len(prefix) :] for key in self._visible(prefix))
+        yield from sorted({suffix.split("/", 1)[0] for suffix in suffixes if "/" in suffix})
 
     def delete(self, key: str) -> None:
-        self._begin("delete", validate_key(key, store=self.url()))
+        self._handle_request("delete", validate_key(key, store=self.url()))
         if key in self._undeletable:
             raise self._undeletable[key]
         with self._mutex:
-            held = self._objects.get(key)
-            if held is not None and (
-                held.legal_hold or (held.locked_until is not None and held.locked_until > self._now())
+            entry = self._objects.get(key)
+            if entry is not None and (
+                entry.legal_hold or (entry.locked_until is not None and entry.locked_until > self._now())
             ):
                 raise ObjectLocked(
                     "the object is under a legal hold"
-                    if held.legal_hold
-                    else f"the object is locked until {held.locked_until}",
+                    if entry.legal_hold
+                    else f"the object is locked until {entry.locked_until}",
                     subject=self.url(key),
                     next_step="Wait for the retention period to expire.",
-                    context={"legal_hold": held.legal_hold},
+                    context={"legal_hold": entry.legal_hold},
                 )
-            if held is not None:
-                self.deleted.append((key, held.body))
+            if entry is not None:
+                self.deleted.append((key, entry.body))
             self._objects.pop(key, None)
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
-        self._begin("presign", key)
+        self._handle_request("presign", key)
         return PresignedUrl(f"{self.url(key)}?expires={seconds}")
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        self._begin("unfinished_uploads", validate_prefix(prefix, store=self.url()))
+        self._handle_request("unfinished_uploads", validate_prefix(prefix, store=self.url()))
         with self._mutex:
-            found = [upload.facts for upload in self._uploads.values() if upload.key.startswith(prefix)]
-        yield from found
+            uploads = [upload.facts for upload in self._uploads.values() if upload.key.startswith(prefix)]
+        yield from uploads
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
-        self._begin("abort_unfinished", upload.key)
+        self._handle_request("abort_unfinished", upload.key)
         with self._mutex:
             self._uploads.pop(upload.token, None)
 
     def close(self) -> None:
         self.closed = True
 
-    def _begin(self, operation: str, key: str = "") -> None:
+    def _handle_request(self, operation: str, key: str = "") -> None:
         self.calls.append((operation, key))
-        self._meet_faults(operation, key)
+        self._raise_injected_fault(operation, key)
 
-    def _meet_faults(self, operation: str, key: str) -> None:
+    def _raise_injected_fault(self, operation: str, key: str) -> None:
         if self.faults.is_gone:
             raise self._unreachable(key)
-        for prefix, error in self._closed.items():
+        for prefix, error in self._prefix_errors.items():
             if key.startswith(prefix):
                 raise error
         with self._mutex:
-            if self._planned[operation]:
-                raise self._planned[operation].pop(0)
+            if self._queued_errors[operation]:
+                raise self._queued_errors[operation].pop(0)
 
     def _unreachable(self, key: str) -> StoreUnreachable:
         return StoreUnreachable(
@@ -301,17 +321,17 @@ class FakeObjectStore:
             next_step="Find out which client wrote this object before you continue.",
         )
 
-    def _held(self, key: str) -> _Held:
-        held = self._objects.get(key)
-        if held is None:
+    def _find(self, key: str) -> _StoredObject:
+        entry = self._objects.get(key)
+        if entry is None:
             raise ObjectMissing(
                 "the object does not exist", subject=self.url(key), next_step="List the existing objects."
             )
-        return held
+        return entry
 
     def _facts(self, key: str) -> StoreEntry:
-        held = self._held(key)
-        return StoreEntry(key, len(held.body), held.modified_at, held.locked_until)
+        entry = self._find(key)
+        return StoreEntry(key, len(entry.body), entry.modified_at, entry.locked_until)
 
     def _visible(self, prefix: str) -> list[str]:
         return [key for key in self.keys if key.startswith(prefix) and is_valid_key(key)]
@@ -325,17 +345,17 @@ class FakeObjectStore:
     def _place(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
         if if_absent and key in self._objects:
             raise self._exists(key)
-        self._need_room(key, len(body))
-        self._objects[key] = _Held(body, self._now())
+        self._require_capacity(key, len(body))
+        self._objects[key] = _StoredObject(body, self._now())
         return self._facts(key)
 
     def _place_upload(self, upload: _FakeUpload) -> StoreEntry:
-        if upload.key in self._objects:  # without conditional writes the adapters look first
+        if upload.key in self._objects:  # without conditional writes, the adapters check for the key first
             raise self._exists(upload.key)
         del self._uploads[upload.token]
         return self._place(upload.key, bytes(upload.body), if_absent=False)
 
-    def _need_room(self, key: str, count_bytes: int) -> None:
+    def _require_capacity(self, key: str, count_bytes: int) -> None:
         capacity = self.faults.capacity_bytes
         used = sum(len(h.body) for h in self._objects.values()) + sum(len(u.body) for u in self._uploads.values())
         if capacity is not None and used + count_bytes > capacity:
@@ -347,46 +367,48 @@ class FakeObjectStore:
 
     def _chunks(self, key: str, body: bytes) -> Iterator[bytes]:
         breaks_at = self.faults.read_breaks_after_bytes
-        for start in range(0, len(body), self._chunk_bytes):
+        for start in range(0, len(body), self.chunk_bytes):
             if breaks_at is not None and start >= breaks_at:
                 raise self._unreachable(key)
             if on_chunk := self.faults.on_chunk:
                 on_chunk("read", key)
-            self._meet_faults("read_chunk", key)
-            yield body[start : start + self._chunk_bytes]
+            self._raise_injected_fault("read_chunk", key)
+            yield body[start : start + self.chunk_bytes]
 
 
 class _FakeUpload:
-    """An upload into the fake; see the port."""
+    """A streaming upload to a FakeObjectStore."""
 
     def __init__(self, store: FakeObjectStore, key: str, *, token: str, begun_at: datetime) -> None:
-        self.key, self.token, self.begun_at = key, token, begun_at
+        self.key = key
+        self.token = token
+        self.started_at = begun_at
         self.body = bytearray()
         self._store = store
         self._committed = False
 
     @property
     def facts(self) -> UnfinishedUpload:
-        return UnfinishedUpload(key=self.key, token=self.token, started_at=self.begun_at)
+        return UnfinishedUpload(key=self.key, token=self.token, started_at=self.started_at)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         store = self._store
-        if on_chunk := store.faults.on_chunk:  # it may take itself back in another thread
+        if on_chunk := store.faults.on_chunk:  # read once, because another thread may reset the callback
             on_chunk("write", self.key)
-        store._meet_faults("write", self.key)
+        store._raise_injected_fault("write", self.key)
         with store._mutex:
-            self._need_open()
+            self._require_open()
             dies_after = store.faults.upload_dies_after_bytes
             if dies_after is not None and len(self.body) + len(data) > dies_after:
                 raise store._unreachable(self.key)
-            store._need_room(self.key, len(data))
+            store._require_capacity(self.key, len(data))
             self.body += data
 
     def commit(self) -> StoreEntry:
         store = self._store
-        store._begin("commit", self.key)
+        store._handle_request("commit", self.key)
         with store._mutex:
-            self._need_open()
+            self._require_open()
             stored = store._place_upload(self)
             self._committed = True
         return stored
@@ -399,7 +421,7 @@ class _FakeUpload:
             if not store.faults.is_gone:
                 store._uploads.pop(self.token, None)
 
-    def _need_open(self) -> None:
+    def _require_open(self) -> None:
         if self.token not in self._store._uploads:
             raise StoreError(
                 "the upload was already completed or aborted",

@@ -84,7 +84,7 @@ class SnapshotWorld(FakeEnvironment):
                 self.store.faults.on_chunk = None
                 bend(self, orders)
 
-        self.store.faults.on_chunk, self.store._chunk_bytes = once, 1000
+        self.store.faults.on_chunk, self.store.chunk_bytes = once, 1000
 
     def hold_keys(self, *identities: str) -> None:
         self.decoder = FakeDecoder(identities=identities)

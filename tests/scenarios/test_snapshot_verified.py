@@ -220,7 +220,7 @@ NOT_FETCHED = {
     ),
     "a short object": ("spoil truncate size_bytes=300", SnapshotDamaged, ""),
     "a lost object": ("spoil lose", ObjectMissing, ""),
-    "a read breaks off": ("store._chunk_bytes=1000; store.faults.read_breaks_after_bytes=2000", StoreUnreachable, ""),
+    "a read breaks off": ("store.chunk_bytes=1000; store.faults.read_breaks_after_bytes=2000", StoreUnreachable, ""),
     "a wrong identity": ("hold_keys age1mallory", DecryptionFailed, ""),
 }
 
