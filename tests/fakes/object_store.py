@@ -183,17 +183,17 @@ class FakeObjectStore:
         return f"fake://store/{key}"
 
     def guarantees(self) -> StoreGuarantees:
-        self._handle_request("guarantees")
+        self._begin("guarantees")
         detail = "conditional writes are supported" if self._put_if_absent else "the store ignores If-None-Match"
         can_write = not self.faults.has_no_probe
         return StoreGuarantees(self._put_if_absent, self._object_lock, detail, can_write=can_write)
 
     def advice(self) -> str:
-        self._handle_request("advice")
+        self._begin("advice")
         return ""
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
-        self._handle_request("put", validate_key(key, store=self.url()))
+        self._begin("put", validate_key(key, store=self.url()))
         with self._mutex:
             for name in [name for name in self._put_errors if key.endswith(name)]:
                 raise self._put_errors.pop(name)
@@ -212,16 +212,16 @@ class FakeObjectStore:
             return self._place(key, bytes(body), if_absent=False)
 
     def check_writable(self, key: str) -> None:
-        self._handle_request("check_writable", validate_key(key, store=self.url()))
+        self._begin("check_writable", validate_key(key, store=self.url()))
         with self._mutex:
             self._require_capacity(key, 1)
 
     def begin_upload(self, key: str) -> _FakeUpload:
-        self._handle_request("begin_upload", validate_key(key, store=self.url()))
+        self._begin("begin_upload", validate_key(key, store=self.url()))
         return self._open_upload(key, begun_at=self._now())
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        self._handle_request("get", validate_key(key, store=self.url()))
+        self._begin("get", validate_key(key, store=self.url()))
         body = self._find(key).body
         if len(body) > limit_bytes:
             raise StoreError(
@@ -233,15 +233,15 @@ class FakeObjectStore:
 
     @contextmanager
     def read(self, key: str) -> Iterator[Iterator[bytes]]:
-        self._handle_request("read", validate_key(key, store=self.url()))
+        self._begin("read", validate_key(key, store=self.url()))
         yield self._chunks(key, self._find(key).body)
 
     def head(self, key: str) -> StoreEntry:
-        self._handle_request("head", validate_key(key, store=self.url()))
+        self._begin("head", validate_key(key, store=self.url()))
         return self._facts(key)
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        self._handle_request("list", validate_prefix(prefix, store=self.url()))
+        self._begin("list", validate_prefix(prefix, store=self.url()))
         for key in self.keys if on_omitted else ():
             if key.startswith(prefix) and not is_valid_key(key) and not key.endswith("/"):
                 on_omitted(key)
@@ -252,12 +252,12 @@ class FakeObjectStore:
                 yield StoreEntry(key, len(entry.body), entry.modified_at)
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        self._handle_request("list_folders", validate_folder(prefix, store=self.url()))
+        self._begin("list_folders", validate_folder(prefix, store=self.url()))
         suffixes = (key[len(prefix) :] for key in self._visible(prefix))
         yield from sorted({suffix.split("/", 1)[0] for suffix in suffixes if "/" in suffix})
 
     def delete(self, key: str) -> None:
-        self._handle_request("delete", validate_key(key, store=self.url()))
+        self._begin("delete", validate_key(key, store=self.url()))
         if key in self._undeletable:
             raise self._undeletable[key]
         with self._mutex:
@@ -278,24 +278,24 @@ class FakeObjectStore:
             self._objects.pop(key, None)
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
-        self._handle_request("presign", key)
+        self._begin("presign", key)
         return PresignedUrl(f"{self.url(key)}?expires={seconds}")
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        self._handle_request("unfinished_uploads", validate_prefix(prefix, store=self.url()))
+        self._begin("unfinished_uploads", validate_prefix(prefix, store=self.url()))
         with self._mutex:
             uploads = [upload.facts for upload in self._uploads.values() if upload.key.startswith(prefix)]
         yield from uploads
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
-        self._handle_request("abort_unfinished", upload.key)
+        self._begin("abort_unfinished", upload.key)
         with self._mutex:
             self._uploads.pop(upload.token, None)
 
     def close(self) -> None:
         self.closed = True
 
-    def _handle_request(self, operation: str, key: str = "") -> None:
+    def _begin(self, operation: str, key: str = "") -> None:
         self.calls.append((operation, key))
         self._raise_injected_fault(operation, key)
 
@@ -406,7 +406,7 @@ class _FakeUpload:
 
     def commit(self) -> StoreEntry:
         store = self._store
-        store._handle_request("commit", self.key)
+        store._begin("commit", self.key)
         with store._mutex:
             self._require_open()
             stored = store._place_upload(self)
