@@ -5,7 +5,7 @@
 #   ETCD_DR_TOOLS_DIR         a replacement for .tools, which several clones can share
 #   ETCD_DR_TEST_ETCD_DIRS    colon-separated directories with your own etcd, etcdctl and etcdutl
 #   KUBEBUILDER_ASSETS        an envtest directory with kube-apiserver and kube-controller-manager
-#   ETCD_DR_TEST_ENVTEST_DIR  a fallback directory with xz-compressed copies of those two programs
+#   ETCD_DR_TEST_ENVTEST_DIR  a directory with those two programs from Kubernetes 1.20, compressed with xz
 #   JOBS, PYTEST_ARGS         pytest options, for example: make test JOBS=0 PYTEST_ARGS='-k pages --maxfail=1'
 
 VENV ?= .venv
@@ -27,7 +27,7 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reor
 TOOLS := $(BIN)/python -m tools
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all check docs format tools tools-quick tools-ci tools-all envtest kubeadm chart pages bench release lock stubs clean
+.PHONY: help demo test test-all mutate check docs format tools tools-quick tools-ci tools-all envtest kubeadm chart pages bench release lock stubs clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -47,6 +47,12 @@ test: $(VENV_STAMP) tools-$(SUITE) ## Run the quick test suite, including tests 
 
 test-all: ## Run all tests against every available etcd version (about an hour)
 	@$(MAKE) test SUITE=all
+
+MUTATE_TESTS ?= tests/unit tests/scenarios tests/contract
+MUTATE_ARGS ?=
+
+mutate: $(VENV_STAMP) tools ## Check that the tests catch faults in retention and recovery (see tests/mutation/README.md)
+	$(BIN)/python -m pytest -q --tb=native -p tools.mutation.plugin $(pytest-args-quick) $(MUTATE_TESTS) $(MUTATE_ARGS)
 
 check: $(VENV_STAMP) docs ## Check style, types, import contracts and documentation links
 	$(BIN)/ruff check .
@@ -69,12 +75,13 @@ tools: $(VENV_STAMP) ## Download etcd 3.4 and 3.5, Prometheus, age and zstd for 
 
 tools-quick: tools
 
-tools-all: $(VENV_STAMP) ## Also install a browser, MinIO, CoreDNS, Azurite, fake-gcs-server, and etcd 3.6 and 3.7 (requires micromamba, npm and Go)
+tools-all: $(VENV_STAMP) envtest ## Also install Kubernetes, a browser, MinIO, CoreDNS, cloud emulators, and etcd 3.6 and 3.7 (requires micromamba, npm and Go)
 	@$(TOOLS) --ci
+	@$(BIN)/python -m tools.kubeadm --if-supported
 
 tools-ci: tools-all
 
-envtest: $(VENV_STAMP) ## Find kube-apiserver and kube-controller-manager for the tests, or build them with Go
+envtest: $(VENV_STAMP) ## Install kube-apiserver and kube-controller-manager from conda-forge, or build them with Go
 	@$(BIN)/python -m tools.envtest
 
 kubeadm: $(VENV_STAMP) ## Build kubeadm test nodes (requires root and Go; 4 minutes with micromamba, otherwise 15)

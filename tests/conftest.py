@@ -22,14 +22,15 @@ pytest.register_assert_rewrite("builders")
 
 pytest_plugins = [
     "builders.fixtures",
-    "costs",
-    "left_out",
+    "cpu_time",
+    "excluded_modules",
     "real.peers.fixtures",
     "real.peers.cloud_fixtures",
     "real.peers.talos_fixtures",
     "real.peers.kube_fixtures",
     "real.peers.chart_fixtures",
     "real.kubeadm.fixtures",
+    "real.kubeadm.summary",
 ]
 
 # A noisy machine is no counterexample, and the same examples are tried everywhere: a change is judged by what it changed.

@@ -6,7 +6,7 @@
     .tools/etcd-<version>/{etcd,etcdctl,etcdutl}     one directory per version, as reported by the binary
     .tools/bin/{age,age-keygen,zstd}                 to decode snapshots independently of etcd-dr
     .tools/bin/{sshd,busybox}, .tools/lib            an SSH server and the utilities of a minimal node
-    .tools/envtest/kube-apiserver                    if a compressed binary is available (see tools/envtest.py)
+    .tools/envtest/kube-apiserver                    if ETCD_DR_TEST_ENVTEST_DIR is set (see tools/envtest.py)
     .tools/chromium-<suite>, .tools/bin/chromium     to test the status page if Chromium is not installed
     .tools/bin/minio                                 an S3 server with Object Lock and lifecycle rules (via micromamba)
     .tools/bin/coredns                               a DNS server that reads its records from etcd (via micromamba)

@@ -9,7 +9,9 @@ download nothing, and are skipped if these files are missing.
 
 from __future__ import annotations
 
+import argparse
 import os
+import shutil
 import sys
 import time
 from collections.abc import Mapping
@@ -19,7 +21,9 @@ from pathlib import Path
 from . import kubernetes_programs, node_disk
 from .go_modules import is_go_installed
 from .install_directory import InstallDirectory, shared_cache
-from .process import ToolError, log
+from .process import ToolError, log, run
+
+_HOST_PROGRAMS = ("unshare", "nsenter", "ip", "ssh", "ssh-keygen", "openssl")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +46,23 @@ def find(environ: Mapping[str, str]) -> KubeadmAssets | None:
     programs = cache.installed_from(f"kubernetes-{kubernetes_programs.MINOR}")
     node = cache.installed_from(_disk_name(programs)) if programs else None
     return KubeadmAssets(programs, node) if programs and node else None
+
+
+def missing_requirement(environ: Mapping[str, str]) -> str:
+    """Return the reason why this machine cannot build or run nodes, or an empty string if it can."""
+    if os.geteuid() != 0:
+        return "kubeadm nodes require root"
+    if missing := [name for name in _HOST_PROGRAMS if shutil.which(name) is None]:
+        return f"kubeadm nodes require {', '.join(missing)}. Install util-linux, iproute2, openssh-client and openssl"
+    if not os.access("/sys/fs/cgroup/memory", os.W_OK):
+        return "kubeadm nodes require writable cgroup v1 controllers in /sys/fs/cgroup"
+    try:
+        run("unshare", "--mount", "--net", "--pid", "--fork", "true")
+    except ToolError as error:
+        return f"kubeadm nodes require permission to create namespaces: {error}"
+    if find(environ) is None and not (is_go_installed() and shutil.which("apt-get")):
+        return "building the kubeadm node image requires Go and apt-get"
+    return ""
 
 
 def build(environ: Mapping[str, str]) -> KubeadmAssets:
@@ -77,6 +98,11 @@ def _disk_name(programs: Path) -> str:
 
 
 def main() -> int:
+    parser = argparse.ArgumentParser(prog="tools.kubeadm", description="Build the files for the kubeadm test nodes.")
+    parser.add_argument("--if-supported", action="store_true", help="do nothing if this machine cannot run nodes")
+    if parser.parse_args().if_supported and (reason := missing_requirement(os.environ)):
+        log(f"the tests on kubeadm nodes will be skipped: {reason}")
+        return 0
     try:
         assets = build(os.environ)
     except ToolError as error:

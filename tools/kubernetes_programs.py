@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -56,14 +56,19 @@ func main() {
 
 def build(cache: InstallDirectory) -> Path:
     with cache.staging_directory() as scratch:
-        directory = _install_kubernetes(scratch) or _build_kubernetes(scratch)
+        directory = fetch_kubernetes(scratch, _KUBERNETES)
         _build_and_log("crictl", lambda: _build_crictl(_make_directory(scratch / "crictl"), directory / "crictl"))
         _build_and_log("coredns", lambda: _build_coredns(_make_directory(scratch / "coredns"), directory / "coredns"))
         _build_and_log("pause", lambda: _build_pause(_make_directory(scratch / "pause"), directory / "pause"))
         return cache.put_directory(f"kubernetes-{MINOR}", directory)
 
 
-def _install_kubernetes(scratch: Path) -> Path | None:
+def fetch_kubernetes(scratch: Path, programs: Sequence[str]) -> Path:
+    """Return a new directory in `scratch` with these programs, from conda-forge or else built with Go."""
+    return _install_kubernetes(scratch, programs) or _build_kubernetes(scratch, programs)
+
+
+def _install_kubernetes(scratch: Path, programs: Sequence[str]) -> Path | None:
     prefix = scratch / "conda"
     packages = [f"{name}={MINOR}" for name in _CONDA_PACKAGES]
     try:
@@ -73,16 +78,16 @@ def _install_kubernetes(scratch: Path) -> Path | None:
         return None
     version = run(prefix / "bin" / "kubeadm", "version", "-o", "short").strip()
     directory = _make_directory(scratch / f"kubernetes-{version.removeprefix('v')}")
-    for program in _KUBERNETES:
+    for program in programs:
         shutil.copy(prefix / "bin" / program, directory)
     return directory
 
 
-def _build_kubernetes(scratch: Path) -> Path:
+def _build_kubernetes(scratch: Path, programs: Sequence[str]) -> Path:
     module = _make_directory(scratch / "module")
     version = init_kubernetes_module(module, MINOR)
     directory = _make_directory(scratch / f"kubernetes-{version.removeprefix('v')}")
-    for program in _KUBERNETES:
+    for program in programs:
         build_program = partial(build_kubernetes, module, program, version=version)
         _build_and_log(program, build_program).rename(directory / program)
     return directory

@@ -1,4 +1,4 @@
-"""What holds for every test against real programs."""
+"""Selects the tests against real programs for each suite."""
 
 from __future__ import annotations
 
@@ -8,16 +8,19 @@ import pytest
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Leave a test to CI unless it says `quick`: `make test` has one story for each flow, and what costs next to nothing."""
+    """Exclude the test from `make test` unless it is marked `quick`."""
     if item.get_closest_marker("quick") is None:
         item.add_marker("slow")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out whole files of which no test is asked for: each worker would import them, and what they import."""
-    if collection_path.suffix != ".py" or not collection_path.name.startswith("test_"):
+    """Ignore files without selected tests, which saves every worker the time to import them."""
+    if not collection_path.match("test_*.py"):
         return None
-    asked, text = config.getoption("markexpr"), collection_path.read_text("utf-8")
-    if "not slow" in asked and "mark.quick" not in text:
+    mark_expression = config.getoption("markexpr")
+    source = collection_path.read_text("utf-8")
+    if "not slow" in mark_expression and "mark.quick" not in source:
         return True
-    return True if "not matrix" in asked and "pytestmark = pytest.mark.matrix" in text else None
+    if "not matrix" in mark_expression and "pytestmark = pytest.mark.matrix" in source:
+        return True
+    return None

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import yaml
 
-import left_out
+import excluded_modules
 from etcd_dr import __version__
 from etcd_dr.adapters import connections
 from tools.chart_values_page import CHART, values
@@ -46,7 +46,7 @@ def test_what_is_left_out_is_there_and_refused_to_the_program(monkeypatch: pytes
     site = Path(pytest.__file__).parents[1]
     monkeypatch.delitem(sys.modules, "aiohttp", raising=False)  # other tests load it through the Azure SDK
 
-    assert not [part for part in left_out.parts() if not any(site.glob(part))]
+    assert not [part for part in excluded_modules.parts() if not any(site.glob(part))]
     with pytest.raises(ModuleNotFoundError, match=r"left-out\.txt"):
         exec("import aiohttp", {"__name__": "etcd_dr.any"})
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
-import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -22,21 +20,11 @@ from real.peers.local_cluster import EtcdBinaries
 from tools import kubeadm
 from tools.image_archive import build_archive_from_checkout
 
-_PROGRAMS = ("unshare", "nsenter", "ip", "ssh", "ssh-keygen", "openssl")
-
 
 def why_not() -> str:
-    """Say why there can be no kubeadm nodes here, empty where there can."""
-    if os.geteuid() != 0:
-        return "kubeadm nodes are namespaces, which only root may make"
-    lacking = [name for name in _PROGRAMS if shutil.which(name) is None]
-    if lacking:
-        return f"kubeadm nodes need {', '.join(lacking)}: install util-linux, iproute2, openssh-client and openssl"
-    if not Path("/sys/fs/cgroup/memory").is_dir():
-        return "kubeadm nodes need control groups of version 1 at /sys/fs/cgroup, and this computer has others"
-    apart = subprocess.run(["unshare", "--mount", "--net", "--pid", "--fork", "true"], capture_output=True, check=False)
-    if apart.returncode != 0:
-        return f"kubeadm nodes are namespaces: {apart.stderr.decode().strip()}"
+    """Return the reason why nodes cannot be started, or an empty string if they can."""
+    if reason := kubeadm.missing_requirement(os.environ):
+        return reason
     if kubeadm.find(os.environ) is None:
         return "the kubeadm node image is missing: run `make kubeadm` (once for all clones)"
     return ""

@@ -21,24 +21,15 @@ from real.peers.kube_controllers import KubeControllers
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 from tools import envtest
 
-_NONE = "no kube-apiserver at hand: run `make envtest`, or name envtest's directory in KUBEBUILDER_ASSETS"
-_NO_CONTROLLERS = (
-    "no kube-controller-manager at hand beside a kube-apiserver: run `make envtest`, or name a directory with both in "
-    "KUBEBUILDER_ASSETS"
-)
-_NONE_NEWER = (
-    "no kube-apiserver with controllers newer than 1.20 at hand: build them with `.venv/bin/python -m "
-    "tools.envtest --build` (some ten minutes), or name their directory in KUBEBUILDER_ASSETS"
-)
-_NONE_OLDER = (
-    "no kube-apiserver 1.20 with controllers at hand: name the directory of the packed ones in ETCD_DR_TEST_ENVTEST_DIR"
-)
+_NOT_INSTALLED = "Kubernetes is not installed. Run `make envtest`, or set KUBEBUILDER_ASSETS"
+_NO_NEW_RELEASE = "requires a Kubernetes release after 1.20. Run `make envtest`"
+_NO_OLD_RELEASE = "requires Kubernetes 1.20. Set ETCD_DR_TEST_ENVTEST_DIR (see tools/envtest.py)"
 _OLD = (1, 20)
 
 
 @pytest.fixture(scope="session")
 def kube_apiserver_program() -> Path:
-    return find_kube_apiserver() or _missing(_NONE)
+    return find_kube_apiserver() or _missing(_NOT_INSTALLED)
 
 
 @pytest.fixture(scope="session")
@@ -78,19 +69,19 @@ def kube_namespace(kube_apiserver: KubeApiserver) -> str:
 @pytest.fixture(scope="session")
 def kube_programs() -> Path:
     """A directory with a kube-apiserver and its kube-controller-manager."""
-    return next(envtest.find_control_plane_dirs(os.environ), None) or _missing(_NO_CONTROLLERS)
+    return next(envtest.find_control_plane_dirs(os.environ), None) or _missing(_NOT_INSTALLED)
 
 
 @pytest.fixture(scope="session")
 def newer_kube_programs() -> Path:
     """The same of a release after 1.20, for `fresh_kube_cluster`; a machine without one skips."""
-    return _programs(lambda release: release > _OLD, otherwise=_NONE_NEWER)
+    return _programs(lambda release: release > _OLD, otherwise=_NO_NEW_RELEASE)
 
 
 @pytest.fixture(scope="session")
 def older_kube_programs() -> Path:
     """The same of release 1.20, for `fresh_kube_cluster`; a machine without one skips."""
-    return _programs(lambda release: release == _OLD, otherwise=_NONE_OLDER)
+    return _programs(lambda release: release == _OLD, otherwise=_NO_OLD_RELEASE)
 
 
 @pytest.fixture(scope="session")
