@@ -1,4 +1,4 @@
-"""The report on one health round, made of an observation alone."""
+"""Builds a health report from an observation."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.members.observation import Observation
 
 
-def health_report(observation: Observation, *, cluster: str, **known: Any) -> HealthReport:
-    """`known` is what else a `ClusterCheck` takes."""
-    return build_health_report(ClusterCheck(observation, **known), cluster=cluster)
+def health_report(observation: Observation, *, cluster: str, **check_fields: Any) -> HealthReport:
+    """Evaluate the health rules. `check_fields` are passed to `ClusterCheck`."""
+    return build_health_report(ClusterCheck(observation, **check_fields), cluster=cluster)

@@ -1,4 +1,4 @@
-"""Objectives as tests write them down: how old the newest snapshot is, what a drill measured, what is planned."""
+"""Builds reports on recovery objectives from snapshot ages, drill durations and schedules."""
 
 from __future__ import annotations
 
@@ -17,15 +17,18 @@ def standing(
     outlook: ScheduleForecast | None = None,
     drill_seconds: float | None = None,
 ) -> ObjectivesReport:
-    """Return how objectives stand in the morning with proven snapshots of these ages, the first of them drilled."""
-    taken = [snapshot(MORNING - age) for age in ages]
+    """Evaluate the objectives at `MORNING` for verified snapshots of these ages.
+
+    If `drill_seconds` is specified, the first snapshot has passed a drill.
+    """
+    snapshots = [snapshot(MORNING - age) for age in ages]
     if drill_seconds is not None:
-        taken[0] = drilled(taken[0], seconds=drill_seconds)
-    return evaluate_objectives(catalog_of(*taken), objectives, now=MORNING, outlook=outlook)
+        snapshots[0] = drilled(snapshots[0], seconds=drill_seconds)
+    return evaluate_objectives(catalog_of(*snapshots), objectives, now=MORNING, outlook=outlook)
 
 
 def drilled(plain: Snapshot, *, seconds: float) -> Snapshot:
-    """Return the snapshot with a drill of the whole way that passed and took so long."""
+    """Return the snapshot with a successful end-to-end drill that took `seconds`."""
     phases = {"fetching": seconds, "verifying": 0.0, "restoring": 0.0, "starting": 0.0}
     record = drill_record(phases, objective=None, restored_with="", started_with="", keys_compared=0)
     return with_proof(plain, VerificationLevel.RESTORABLE, at=MORNING, drill=record)

@@ -1,11 +1,6 @@
-"""Observations of a made-up cluster, to be bent: m1 (leader), m2, m3 … at https://mN.example:2379, all well.
+"""Observations of a fake cluster with the members m1 (the leader), m2 and so on at https://mN.example:2379.
 
-    seen = healthy(3)
-    seen = silent(seen, "m2")                                # connection refused
-    seen = bent(seen, "m3", status={"revision": 900})        # both status answers change
-    report = evaluate(seen, cluster="prod")
-
-Nothing here is mutable: each function returns a new observation.
+Start with `healthy()`, and pass the result to the other functions. Each function returns a modified copy.
 """
 
 from __future__ import annotations
@@ -39,7 +34,7 @@ GOOD_DISK = Histogram(((0.001, 900.0), (0.008, 999.0), (0.512, 1000.0), (1.024, 
 
 
 def member_id(name: str) -> int:
-    """Return the id of `mN`: 0x10N."""
+    """Return the ID of member `mN`, which is 0x10N."""
     return 0x100 + int(name.removeprefix("m"))
 
 
@@ -48,42 +43,44 @@ def endpoint_of(name: str) -> str:
 
 
 def row(name: str, *, is_learner: bool = False, has_started: bool = True) -> Member:
-    """Return the row of `mN` in a member list."""
+    """Return the member list entry for `mN`."""
     client_urls = (endpoint_of(name),) if has_started else ()
     return Member(
         member_id(name), name if has_started else "", (f"https://{name}.example:2380",), client_urls, is_learner
     )
 
 
-def member_list(*rows: Member) -> MemberList:
-    return MemberList(CLUSTER_ID, rows)
+def member_list(*members: Member) -> MemberList:
+    return MemberList(CLUSTER_ID, members)
 
 
 def certificate(role: CertificateRole, source: str, *, days: float = 365, lifetime_days: float = 365) -> Certificate:
-    """Return a certificate that holds for `days` more from MORNING on."""
-    ends = MORNING + timedelta(days=days)
+    """Return a certificate that expires `days` after `MORNING`."""
+    expires_at = MORNING + timedelta(days=days)
     return Certificate(
         role=role,
         subject="CN=etcd-ca" if role is CertificateRole.CA else f"CN={source}",
         issuer="CN=etcd-ca",
         serial=f"{role}-{source}",
-        not_before=ends - timedelta(days=lifetime_days),
-        not_after=ends,
+        not_before=expires_at - timedelta(days=lifetime_days),
+        not_after=expires_at,
         source=source,
     )
 
 
 def healthy(voters: int = 3, *, learners: int = 0, at: datetime = MORNING) -> Observation:
-    """Return a cluster in which nothing is wrong; learners come after the voters."""
-    names = [f"m{n + 1}" for n in range(voters + learners)]
-    rows = tuple(row(name, is_learner=n >= voters) for n, name in enumerate(names))
-    return Observation(taken_at=at, endpoints=tuple(_answering(r, rows, names) for r in rows), seconds=0.05)
+    """Return an observation of a healthy cluster. Learners are numbered after the voters."""
+    names = [f"m{index + 1}" for index in range(voters + learners)]
+    members = tuple(row(name, is_learner=index >= voters) for index, name in enumerate(names))
+    return Observation(
+        taken_at=at, endpoints=tuple(_healthy_endpoint(member, members, names) for member in members), seconds=0.05
+    )
 
 
-def _answering(me: Member, rows: tuple[Member, ...], names: list[str]) -> EndpointObservation:
+def _healthy_endpoint(member: Member, members: tuple[Member, ...], names: list[str]) -> EndpointObservation:
     status = MemberStatus(
         cluster_id=CLUSTER_ID,
-        member_id=me.id,
+        member_id=member.id,
         revision=1000,
         raft_term=5,
         raft_index=2000,
@@ -92,18 +89,18 @@ def _answering(me: Member, rows: tuple[Member, ...], names: list[str]) -> Endpoi
         version="3.5.30",
         db_size_bytes=200 << 20,
         db_in_use_bytes=180 << 20,
-        is_learner=me.is_learner,
+        is_learner=member.is_learner,
     )
-    learner = Failure("etcd", "etcdserver: rpc not supported for learner")
-    refused: ProbeResult[Any] = ProbeResult.failed(learner)
-    endpoint = endpoint_of(me.name)
+    unsupported = Failure("etcd", "etcdserver: rpc not supported for learner")
+    rejected: ProbeResult[Any] = ProbeResult.failed(unsupported)
+    endpoint = endpoint_of(member.name)
     return EndpointObservation(
         endpoint=endpoint,
         status=ProbeResult(status, seconds=0.002),
         status_again=ProbeResult(status, seconds=0.002),
-        members=refused if me.is_learner else ProbeResult(member_list(*rows), seconds=0.002),
-        quorum_read=refused if me.is_learner else ProbeResult(1000, seconds=0.003),
-        alarms=refused if me.is_learner else ProbeResult((), seconds=0.003),
+        members=rejected if member.is_learner else ProbeResult(member_list(*members), seconds=0.002),
+        quorum_read=rejected if member.is_learner else ProbeResult(1000, seconds=0.003),
+        alarms=rejected if member.is_learner else ProbeResult((), seconds=0.003),
         http=HttpProbe(
             certificate=ProbeResult(certificate(CertificateRole.SERVER, endpoint)),
             clock=ProbeResult(ClockReading(0.1, 0.5)),
@@ -118,23 +115,30 @@ def _answering(me: Member, rows: tuple[Member, ...], names: list[str]) -> Endpoi
                     db_quota_bytes=float(2 << 30),
                     wal_fsync=GOOD_DISK,
                     backend_commit=GOOD_DISK,
-                    active_peers={member_id(name): True for name in names if name != me.name},
+                    active_peers={member_id(name): True for name in names if name != member.name},
                 )
             ),
             live=ProbeResult(HttpChecks(is_passed=True)),
             health=ProbeResult(HttpHealth(is_healthy=True)),
             ready=ProbeResult(
-                HttpChecks(is_passed=not me.is_learner, failed=("non_learner",) if me.is_learner else ())
+                HttpChecks(is_passed=not member.is_learner, failed=("non_learner",) if member.is_learner else ())
             ),
-            command_line=ProbeResult(("/usr/bin/etcd", f"--name={me.name}")),
+            command_line=ProbeResult(("/usr/bin/etcd", f"--name={member.name}")),
         ),
     )
 
 
-def _changed(seen: Observation, name: str, change: Callable[[EndpointObservation], EndpointObservation]) -> Observation:
-    place = endpoint_of(name)
-    assert any(e.endpoint == place for e in seen.endpoints), f"nobody observes {name}"
-    return replace(seen, endpoints=tuple(change(e) if e.endpoint == place else e for e in seen.endpoints))
+def _map_endpoint(
+    observation: Observation, name: str, change: Callable[[EndpointObservation], EndpointObservation]
+) -> Observation:
+    url = endpoint_of(name)
+    assert any(observed.endpoint == url for observed in observation.endpoints), f"nobody observes {name}"
+    return replace(
+        observation,
+        endpoints=tuple(
+            change(observed) if observed.endpoint == url else observed for observed in observation.endpoints
+        ),
+    )
 
 
 def bent(
@@ -144,68 +148,86 @@ def bent(
     status: Mapping[str, Any] | None = None,
     metrics: Mapping[str, Any] | None = None,
     http: Mapping[str, Any] | None = None,
-    **answers: ProbeResult[Any],
+    **results: ProbeResult[Any],
 ) -> Observation:
-    """Change what one member says: fields of both its status answers, of its metrics, pages, or whole answers."""
+    """Override one member's responses.
 
-    def change(e: EndpointObservation) -> EndpointObservation:
-        assert e.status.value is not None
-        assert e.http.metrics.value is not None
-        told = replace(e.status.value, **(status or {}))
-        pages = replace(e.http, metrics=ProbeResult(replace(e.http.metrics.value, **(metrics or {}))), **(http or {}))
-        first, again = replace(e.status, value=told), replace(e.status_again, value=told)
-        return replace(e, **({"status": first, "status_again": again, "http": pages} | answers))
+    `status`, `metrics` and `http` override individual fields, and `status` applies to both status responses. Other
+    keyword arguments replace entire probe results.
+    """
 
-    return _changed(seen, name, change)
+    def change(observed: EndpointObservation) -> EndpointObservation:
+        assert observed.status.value is not None
+        assert observed.http.metrics.value is not None
+        new_status = replace(observed.status.value, **(status or {}))
+        http_probe = replace(
+            observed.http, metrics=ProbeResult(replace(observed.http.metrics.value, **(metrics or {}))), **(http or {})
+        )
+        first = replace(observed.status, value=new_status)
+        again = replace(observed.status_again, value=new_status)
+        return replace(observed, **({"status": first, "status_again": again, "http": http_probe} | results))
+
+    return _map_endpoint(seen, name, change)
 
 
 def all_bent(seen: Observation, **changes: Any) -> Observation:
-    """Change what every member says, as `bent` does."""
-    for e in seen.endpoints:
-        if e.status.is_known:
-            seen = bent(seen, e.endpoint.removeprefix("https://").partition(".")[0], **changes)
+    """Apply the same overrides to the responses of every reachable member."""
+    for observed in seen.endpoints:
+        if observed.status.is_known:
+            seen = bent(seen, observed.endpoint.removeprefix("https://").partition(".")[0], **changes)
     return seen
 
 
 def silent(seen: Observation, *names: str, failure: Failure = REFUSED) -> Observation:
-    """Let members answer nothing at all. The others still have a leader: see `without_quorum`."""
+    """Fail every request to these members. The others keep their leader unless you apply `without_quorum`."""
     for name in names:
-        seen = _changed(seen, name, lambda e: _mute(e, failure))
+        seen = _map_endpoint(seen, name, lambda observed: _unreachable_endpoint(observed, failure))
     return seen
 
 
-def _mute(e: EndpointObservation, failure: Failure) -> EndpointObservation:
+def _unreachable_endpoint(observed: EndpointObservation, failure: Failure) -> EndpointObservation:
     failed: ProbeResult[Any] = ProbeResult.failed(failure)
-    pages = HttpProbe(**{each.name: failed for each in fields(HttpProbe)})
-    return EndpointObservation(e.endpoint, e.is_configured, status=failed, quorum_read=failed, http=pages)
+    http_probe = HttpProbe(**{field.name: failed for field in fields(HttpProbe)})
+    return EndpointObservation(
+        observed.endpoint, observed.is_configured, status=failed, quorum_read=failed, http=http_probe
+    )
 
 
 def without_quorum(seen: Observation) -> Observation:
-    """Let everybody who answers know no leader, and every question that needs quorum hang."""
-    late: ProbeResult[Any] = ProbeResult.failed(TIMED_OUT)
+    """Make all reachable members report no leader, and time out the requests that need quorum."""
+    timed_out: ProbeResult[Any] = ProbeResult.failed(TIMED_OUT)
     return all_bent(
         seen,
         status={"leader_id": 0, "errors": ("etcdserver: no leader",)},
         http={"health": ProbeResult(HttpHealth(is_healthy=False, reason="RAFT NO LEADER"))},
-        quorum_read=late,
-        alarms=late,
+        quorum_read=timed_out,
+        alarms=timed_out,
     )
 
 
 def unobserved(seen: Observation, name: str) -> Observation:
-    """Take a member's endpoint out of the configuration."""
-    return replace(seen, endpoints=tuple(e for e in seen.endpoints if e.endpoint != endpoint_of(name)))
+    """Remove a member's endpoint from the configuration."""
+    return replace(
+        seen, endpoints=tuple(observed for observed in seen.endpoints if observed.endpoint != endpoint_of(name))
+    )
 
 
-def all_list(seen: Observation, *rows: Member) -> Observation:
-    """Let every voter show this member list."""
-    return _each(seen, lambda e: replace(e, members=ProbeResult(member_list(*rows))) if e.members.is_known else e)
+def all_list(seen: Observation, *members: Member) -> Observation:
+    """Make every reachable voter return this member list."""
+    return _map_endpoints(
+        seen,
+        lambda observed: (
+            replace(observed, members=ProbeResult(member_list(*members))) if observed.members.is_known else observed
+        ),
+    )
 
 
-def _each(seen: Observation, change: Callable[[EndpointObservation], EndpointObservation]) -> Observation:
-    return replace(seen, endpoints=tuple(change(e) for e in seen.endpoints))
+def _map_endpoints(
+    observation: Observation, change: Callable[[EndpointObservation], EndpointObservation]
+) -> Observation:
+    return replace(observation, endpoints=tuple(change(observed) for observed in observation.endpoints))
 
 
 def earlier(seen: Observation, *, minutes: float) -> Observation:
-    """Return the same observation as if it had been made before."""
+    """Return the observation with an earlier timestamp."""
     return replace(seen, taken_at=seen.taken_at - timedelta(minutes=minutes))

@@ -1,4 +1,4 @@
-"""etcd in a StatefulSet as the Kubernetes API has it: the set, its pods, claims and volumes, as documents to bend."""
+"""Mutable Kubernetes API objects for etcd in a StatefulSet, including its pods, PVCs and volumes."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ Document = dict[str, Any]
 
 
 class SetDocuments:
-    """A set of 30 days, with nothing wrong: pod N runs on `node-N`, its claim `data-etcd-N` is bound to `pv-N`."""
+    """A healthy, 30-day-old StatefulSet. Pod N runs on `node-N`, and its PVC `data-etcd-N` is bound to `pv-N`."""
 
     def __init__(self, namespace: str = "shop", name: str = "etcd", *, replicas: int = 3) -> None:
-        self.namespace, self.name = namespace, name
-        names, url = [f"{name}-{n}" for n in range(replicas)], f"http://{{}}.{name}.{namespace}.svc".format
+        self.namespace = namespace
+        self.name = name
+        names = [f"{name}-{n}" for n in range(replicas)]
+        url = f"http://{{}}.{name}.{namespace}.svc".format
         self.container: Document = {
             "name": "etcd",
             "image": "etcd:v3.5.30",
@@ -46,12 +48,22 @@ class SetDocuments:
             self.make_pod(pod)
 
     def metadata(self, name: str, days: float = 30) -> Document:
-        made = f"{MORNING - timedelta(days=days):%Y-%m-%dT%H:%M:%SZ}"
-        return {"name": name, "namespace": self.namespace, "uid": f"{name}@{made}", "creationTimestamp": made}
+        created_at = f"{MORNING - timedelta(days=days):%Y-%m-%dT%H:%M:%SZ}"
+        return {
+            "name": name,
+            "namespace": self.namespace,
+            "uid": f"{name}@{created_at}",
+            "creationTimestamp": created_at,
+        }
 
     def make_pod(self, pod: str, **state: Document) -> None:
-        """Make a pod anew from the template: behind its gates, else with etcd in this `state` or running."""
-        spec, status = copy.deepcopy(self.template["spec"]), dict[str, Any](phase="Pending")
+        """Create or replace a pod from the template.
+
+        The pod is pending if it has scheduling gates. Otherwise, its etcd container is in `state`, or running by
+        default.
+        """
+        spec = copy.deepcopy(self.template["spec"])
+        status = dict[str, Any](phase="Pending")
         if not spec.get("schedulingGates"):
             spec["nodeName"] = f"node-{pod.rpartition('-')[2]}"
             etcd = {"name": "etcd", "ready": not state, "restartCount": 0, "state": state or {"running": {}}}
@@ -59,11 +71,12 @@ class SetDocuments:
         self.pods[pod] = {"metadata": self.metadata(pod) | self.template["metadata"], "spec": spec, "status": status}
 
     def make_claim(self, pod: str, volume: str, *, days: float = 30, policy: str = "Retain") -> None:
-        """Give a pod a new claim on a new volume; the volume of the claim that it had is Released."""
+        """Give a pod a new PVC and volume. Its previous volume becomes Released."""
         self.lose_claim(pod)
-        made, bound = self.metadata(f"data-{pod}", days), {"phase": "Bound"}
-        self.claims[made["name"]] = {"metadata": made, "spec": {"volumeName": volume}, "status": bound}
-        claim = {key: made[key] for key in ("namespace", "name", "uid")}
+        metadata = self.metadata(f"data-{pod}", days)
+        bound = {"phase": "Bound"}
+        self.claims[metadata["name"]] = {"metadata": metadata, "spec": {"volumeName": volume}, "status": bound}
+        claim = {key: metadata[key] for key in ("namespace", "name", "uid")}
         spec = {"claimRef": claim, "persistentVolumeReclaimPolicy": policy}
         self.volumes[volume] = {"metadata": self.metadata(volume, days), "spec": spec, "status": {**bound}}
 
@@ -76,5 +89,8 @@ class SetDocuments:
         self.spec["updateStrategy"] = {"type": "OnDelete"}
 
     def report(self) -> StatefulSetReport:
-        found, volumes = StatefulSet(self.document), ProbeResult(tuple(self.volumes.values()))
-        return StatefulSetReport(self.namespace, self.name, found, pods=self.pods, claims=self.claims, volumes=volumes)
+        statefulset = StatefulSet(self.document)
+        volumes = ProbeResult(tuple(self.volumes.values()))
+        return StatefulSetReport(
+            self.namespace, self.name, statefulset, pods=self.pods, claims=self.claims, volumes=volumes
+        )

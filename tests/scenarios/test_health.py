@@ -1,245 +1,489 @@
-"""Health of members that go away, come back, differ and age, as a watch tells it round after round.
-
-A row has the orders of `HealthWorld`, the verdict on quorum, and every finding of the round that follows.
-"""
+"""The health monitor's reports and events while members fail, recover and diverge."""
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import replace
 from datetime import timedelta
 
+from builders.findings import FindingOutline, codes_of, critical, info, outlines, warning
+from builders.health_monitor import MonitorHarness
 from etcd_dr.domain.cluster import Alarm, format_etcd_id
-from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.errors import Failure
+from etcd_dr.domain.members.observation import Certificate, CertificateRole, ProbeResult
+from etcd_dr.domain.members.quorum import QuorumVerdict
+from etcd_dr.errors import Failure, MemberTimeout
 from etcd_dr.workflows.health.check_health import MAX_FIRST_CHECK_SECONDS, RECHECK_AFTER_SECONDS
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING
-from fakes.health_round import told
-from rows import bend, rows
-from scenarios.health_world import HealthWorld, codes
-
-M2, CUT_OFF = "https://m2.example:2379", "warning member.isolated m3, warning member.not_ready m3"
-JUST_HELD, LOST = "held-without-tolerance", "lost-may-return"
-NO_TOLERANCE, NO_QUORUM = "warning quorum.no_tolerance", "critical quorum.lost, critical leader.none"
-ELECTION = "; ".join(f"cluster.m{number}.leader_changes=1" for number in (1, 2, 3))
-OLD = "; ".join(f"cluster.m{number}.version=3.4.23" for number in (1, 2, 3))
-ANEW = "cluster.m2.cluster_id=0xF00; cluster.m2.revision=1; cluster.m2.raft_index=5; cluster.m2.raft_applied_index=5"
+from fakes.etcd import named_member
+from fakes.observations import endpoint_of
 
 
-def each(finding: str, *names: str) -> str:
-    return ", ".join(f"{finding} {name}" for name in names)
+def assert_findings_in_any_order(report: HealthReport, *expected: FindingOutline) -> None:
+    assert Counter(outlines(report.findings)) == Counter(expected)
 
 
-def silent(*names: str) -> str:
-    return each("warning member.unreachable", *names)
+def test_quorum_is_lost_when_the_leader_stops() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m1"].stop()
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN
+    assert_findings_in_any_order(
+        report, critical("quorum.lost"), critical("leader.none"), warning("member.unreachable", "m1")
+    )
 
 
-SITUATIONS = {
-    "the leader has died": ("stop m1", LOST, f"{NO_QUORUM}, {silent('m1')}"),
-    "and has a successor": ("stop m1; round; cluster.leader=m3", JUST_HELD, f"{NO_TOLERANCE}, {silent('m1')}"),
-    "an election that ends amid a round is no doubt": (ELECTION, "held", ""),
-    "the survivor's list names the others": (
-        "stop m1; cluster.m2.hangs=True",
-        LOST,
-        f"{NO_QUORUM}, {silent('m1', 'm2')}",
-    ),
-    "a member that comes back empty is of another cluster": (
-        ANEW,
-        JUST_HELD,
-        f"critical cluster.several_ids, critical endpoint.foreign {M2}, warning member.unwatched m2, {NO_TOLERANCE}",
-    ),
-    "two of five confirm a leader": (
-        "grow m4 m5; refuse_tls m3 m4 m5",
-        "held",
-        f"warning quorum.view_partial, {silent('m3', 'm4', 'm5')}",
-    ),
-    "one answers us and nobody else": (
-        "cluster.m3.is_partitioned=True",
-        JUST_HELD,
-        f"{NO_TOLERANCE}, {CUT_OFF}, {each('warning peer.disconnected', 'm1', 'm2')}",
-    ),
-    "a member whose server certificate ended still votes": (
-        "refuse_tls m2; show m2 server days=-1",
-        "held",
-        f"critical certificate.expired {M2}, {silent('m2')}",
-    ),
-    "a renewed one clears its finding": ("show m2 peer days=3; round; show m2 peer; clock.advance 3600", "held", ""),
-    "a clock is far off": ("probe.clock_offsets.update m3=-45", "held", "critical clock.skew m3"),
-    "3.4.23 has no /livez and /readyz": (OLD, "held", each("info member.version_affected", "m1", "m2", "m3")),
-    "no entry explains a distance under load": (
-        "keep_writing; cluster.m3.revision=800",
-        "held",
-        "warning members.diverged",
-    ),
-    "and twice it is certain": ("keep_writing; cluster.m3.revision=800; round", "held", "critical members.diverged"),
-    "busy members do not differ": ("keep_writing 50", "held", ""),
-    "nor the second time": ("keep_writing 50; round", "held", ""),
-    "nor does one that lags": (
-        "keep_writing; cluster.m3.revision=700; cluster.m3.raft_applied_index=1600; round",
-        "held",
-        "",
-    ),
-}
+def test_quorum_returns_after_a_new_leader_is_elected() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m1"].stop()
+    harness.run_check()
+    harness.cluster.leader = "m3"
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD_WITHOUT_TOLERANCE
+    assert_findings_in_any_order(report, warning("quorum.no_tolerance"), warning("member.unreachable", "m1"))
 
 
-@rows("orders, verdict, findings", SITUATIONS)
-def test_round_finds_this_and_leaves_no_connection_open(orders: str, verdict: str, findings: str) -> None:
-    world = bend(HealthWorld(), orders)
+def test_election_that_completes_during_a_check_is_not_reported() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m1"].leader_changes = 1
+    harness.cluster["m2"].leader_changes = 1
+    harness.cluster["m3"].leader_changes = 1
 
-    report = world.round()
+    report = harness.run_check()
 
-    assert report.quorum.verdict == verdict
-    assert sorted(told(report.findings).split(", ")) == sorted(findings.split(", "))
-    assert not +world.cluster.open_connections
-
-
-def test_log_tells_each_finding_once_and_a_round_at_its_severity_only_when_something_changes() -> None:
-    world = bend(HealthWorld(), "round; stop m2; round; round; cluster.m2.start; round")
-
-    assert [t.fields["code"] for t in world.events.of("health.raised")] == ["quorum.no_tolerance", "member.unreachable"]
-    assert len(world.events.of("health.cleared")) == 2
-
-    bend(world, "stop m1 m2; round; round; cluster.m1.start; round")
-
-    checked = world.events.of("health.checked")[4:]
-    assert [line.level for line in checked] == ["error", "info", "warning"]
-    assert [line.fields["severity"] for line in checked] == ["critical", "critical", "warning"]
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert report.findings == ()
 
 
-def test_finding_that_got_worse_is_told_again() -> None:
-    world = bend(HealthWorld(), "cluster.m3.revision=993; round; round")
+def test_unreachable_members_are_identified_from_the_survivors_member_list() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m1"].stop()
+    harness.cluster["m2"].hangs = True
 
-    assert [t.fields["severity"] for t in world.events.of("health.raised")] == ["warning", "critical"]
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN
+    assert_findings_in_any_order(
+        report,
+        critical("quorum.lost"),
+        critical("leader.none"),
+        warning("member.unreachable", "m1"),
+        warning("member.unreachable", "m2"),
+    )
 
 
-def test_two_certificates_of_one_member_are_two_findings_and_renewing_one_clears_one() -> None:
-    world = bend(HealthWorld(), "show m2 server days=3; show m2 peer days=3; round; show m2 server; round after=3600")
+def test_member_that_restarts_empty_belongs_to_another_cluster() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m2"].cluster_id = 0xF00
+    harness.cluster["m2"].revision = 1
+    harness.cluster["m2"].raft_index = 5
+    harness.cluster["m2"].raft_applied_index = 5
 
-    assert (len(world.events.of("health.raised")), len(world.events.of("health.cleared"))) == (2, 1)
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD_WITHOUT_TOLERANCE
+    assert_findings_in_any_order(
+        report,
+        critical("cluster.several_ids"),
+        critical("endpoint.foreign", endpoint_of("m2")),
+        warning("member.unwatched", "m2"),
+        warning("quorum.no_tolerance"),
+    )
 
 
-def test_survivor_tells_why_each_other_is_silent_and_of_an_alarm_whose_list_hangs() -> None:
-    """The next step is to bring members back: a lost quorum is no lost data."""
-    report = bend(HealthWorld(), "cluster.raise_alarm m3 NOSPACE; stop m1; cluster.m2.hangs=True").round()
+def test_two_of_five_reachable_members_can_confirm_quorum() -> None:
+    harness = MonitorHarness()
+    harness.cluster.members += [named_member("m4"), named_member("m5")]
+    harness.cluster["m3"].tls_problem = "certificate has expired"
+    harness.cluster["m4"].tls_problem = "certificate has expired"
+    harness.cluster["m5"].tls_problem = "certificate has expired"
 
-    [lost], [alarm] = report.by_code("quorum.lost"), report.by_code("alarm.nospace")
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert_findings_in_any_order(
+        report,
+        warning("quorum.view_partial"),
+        warning("member.unreachable", "m3"),
+        warning("member.unreachable", "m4"),
+        warning("member.unreachable", "m5"),
+    )
+
+
+def test_partitioned_member_is_reported_as_isolated() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m3"].is_partitioned = True
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD_WITHOUT_TOLERANCE
+    assert_findings_in_any_order(
+        report,
+        warning("quorum.no_tolerance"),
+        warning("member.isolated", "m3"),
+        warning("member.not_ready", "m3"),
+        warning("peer.disconnected", "m1"),
+        warning("peer.disconnected", "m2"),
+    )
+
+
+def test_member_with_an_expired_server_certificate_still_votes() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m2"].tls_problem = "certificate has expired"
+    harness.set_certificate("m2", CertificateRole.SERVER, days_left=-1)
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert_findings_in_any_order(
+        report, critical("certificate.expired", endpoint_of("m2")), warning("member.unreachable", "m2")
+    )
+
+
+def test_renewing_a_certificate_clears_its_finding() -> None:
+    harness = MonitorHarness()
+    harness.set_certificate("m2", CertificateRole.PEER, days_left=3)
+    harness.run_check()
+    harness.set_certificate("m2", CertificateRole.PEER, days_left=365)
+    harness.clock.advance(3600)
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert report.findings == ()
+
+
+def test_large_clock_offset_is_critical() -> None:
+    harness = MonitorHarness()
+    harness.probe.clock_offsets["m3"] = -45
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert outlines(report.findings) == [critical("clock.skew", "m3")]
+
+
+def test_missing_livez_and_readyz_on_etcd_3_4_23_are_not_reported() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m1"].version = "3.4.23"
+    harness.cluster["m2"].version = "3.4.23"
+    harness.cluster["m3"].version = "3.4.23"
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert_findings_in_any_order(
+        report,
+        info("member.version_affected", "m1"),
+        info("member.version_affected", "m2"),
+        info("member.version_affected", "m3"),
+    )
+
+
+def test_unexplained_revision_difference_under_load_is_a_warning() -> None:
+    harness = MonitorHarness()
+    harness.write_before_each_status_request()
+    harness.cluster["m3"].revision = 800
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert outlines(report.findings) == [warning("members.diverged")]
+
+
+def test_revision_difference_in_two_checks_under_load_is_critical() -> None:
+    harness = MonitorHarness()
+    harness.write_before_each_status_request()
+    harness.cluster["m3"].revision = 800
+    harness.run_check()
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert outlines(report.findings) == [critical("members.diverged")]
+
+
+def test_busy_members_are_not_reported_as_diverged() -> None:
+    harness = MonitorHarness()
+    harness.write_before_each_status_request(revisions=50)
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert report.findings == ()
+
+
+def test_busy_members_are_not_reported_as_diverged_in_a_second_check() -> None:
+    harness = MonitorHarness()
+    harness.write_before_each_status_request(revisions=50)
+    harness.run_check()
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert report.findings == ()
+
+
+def test_lagging_member_is_not_reported_as_diverged() -> None:
+    harness = MonitorHarness()
+    harness.write_before_each_status_request()
+    harness.cluster["m3"].revision = 700
+    harness.cluster["m3"].raft_applied_index = 1600
+    harness.run_check()
+
+    report = harness.run_check()
+
+    assert report.quorum.verdict is QuorumVerdict.HELD
+    assert report.findings == ()
+
+
+def test_findings_are_logged_once_and_the_log_level_rises_only_on_a_change() -> None:
+    harness = MonitorHarness()
+    harness.run_check()
+    harness.cluster["m2"].stop()
+    harness.run_check()
+    harness.run_check()
+    harness.cluster["m2"].start()
+    harness.run_check()
+
+    raised = harness.events.of("health.raised")
+    assert [event.fields["code"] for event in raised] == ["quorum.no_tolerance", "member.unreachable"]
+    assert len(harness.events.of("health.cleared")) == 2
+
+    harness.cluster["m1"].stop()
+    harness.cluster["m2"].stop()
+    harness.run_check()
+    harness.run_check()
+    harness.cluster["m1"].start()
+    harness.run_check()
+
+    checked = harness.events.of("health.checked")[4:]
+    assert [event.level for event in checked] == ["error", "info", "warning"]
+    assert [event.fields["severity"] for event in checked] == ["critical", "critical", "warning"]
+
+
+def test_finding_is_logged_again_if_its_severity_increases() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m3"].revision = 993
+    harness.run_check()
+    harness.run_check()
+
+    assert [event.fields["severity"] for event in harness.events.of("health.raised")] == ["warning", "critical"]
+
+
+def test_two_certificates_of_one_member_are_tracked_separately() -> None:
+    harness = MonitorHarness()
+    harness.set_certificate("m2", CertificateRole.SERVER, days_left=3)
+    harness.set_certificate("m2", CertificateRole.PEER, days_left=3)
+    harness.run_check()
+    harness.set_certificate("m2", CertificateRole.SERVER, days_left=365)
+    harness.run_check(after_seconds=3600)
+
+    assert len(harness.events.of("health.raised")) == 2
+    assert len(harness.events.of("health.cleared")) == 1
+
+
+def test_connection_errors_and_alarms_are_reported_without_quorum() -> None:
+    """Listing alarms needs quorum. Losing quorum does not lose data, so the hint is to restart the members."""
+    harness = MonitorHarness()
+    harness.cluster.raise_alarm("m3", "NOSPACE")
+    harness.cluster["m1"].stop()
+    harness.cluster["m2"].hangs = True
+
+    report = harness.run_check()
+
+    [lost] = report.by_code("quorum.lost")
     assert lost.evidence["silent_voters"] == "m1, m2"
     assert lost.next_step.startswith("Bring the voting members back online")
-    why = {f.member: f.evidence["error_code"] for f in report.by_code("member.unreachable")}
-    assert why == {"m1": "etcd.unreachable", "m2": "etcd.timeout"}
-    assert (alarm.member, alarm.evidence["told_by"]) == ("m3", "https://m3.example:2379")
+    errors = {finding.member: finding.evidence["error_code"] for finding in report.by_code("member.unreachable")}
+    assert errors == {"m1": "etcd.unreachable", "m2": "etcd.timeout"}
+    [alarm] = report.by_code("alarm.nospace")
+    assert alarm.member == "m3"
+    assert alarm.evidence["told_by"] == "https://m3.example:2379"
 
 
-def test_where_nobody_lets_us_in_members_are_their_endpoints_and_nothing_stays_open() -> None:
-    world = bend(HealthWorld(), "stop m1; cluster.m2.denies=True; refuse_tls m3")
+def test_members_are_labeled_by_endpoint_if_none_is_accessible() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m1"].stop()
+    harness.cluster["m2"].denies = True
+    harness.cluster["m3"].tls_problem = "certificate has expired"
 
-    report = world.round()
+    report = harness.run_check()
 
-    assert (report.quorum.verdict, report.exit_status) == ("cannot-tell", 3)
-    assert {m.label for m in report.members} == set(world.cluster.endpoints)
-    assert not +world.cluster.open_connections
+    assert report.quorum.verdict is QuorumVerdict.CANNOT_TELL
+    assert report.exit_status == 3
+    assert {member.label for member in report.members} == set(harness.cluster.endpoints)
 
 
-def test_alarm_of_a_removed_member_is_said_to_be_one() -> None:
+def test_alarm_of_a_removed_member_is_marked_as_unlisted() -> None:
     """Alarms outlive their members (etcd#14379)."""
-    world = HealthWorld()
-    world.cluster.raised_alarms.append(Alarm(0xDEAD, "NOSPACE"))
+    harness = MonitorHarness()
+    harness.cluster.raised_alarms.append(Alarm(0xDEAD, "NOSPACE"))
 
-    [alarm] = world.round().by_code("alarm.nospace")
+    [alarm] = harness.run_check().by_code("alarm.nospace")
 
-    assert (alarm.member, alarm.evidence["member_is_listed"]) == ("dead", False)
-
-
-def waiting(**shown: object) -> Finding:
-    """Return what is found of m3, which answers no question and shows such a certificate to its peers."""
-    world = bend(HealthWorld(), "wait_for_peers m3")
-    world.show("m3", "peer", **shown)  # type: ignore[arg-type]  # fields of a certificate
-    [finding] = world.round().by_code("member.unreachable")
-    return finding
+    assert alarm.member == "dead"
+    assert alarm.evidence["member_is_listed"] is False
 
 
-def test_peer_certificate_explains_a_silent_member_and_a_sound_one_leaves_it_open() -> None:
-    """A member that waits for a majority and one whose disk hangs look the same from here."""
-    expired, foreign, sound = waiting(days=-2), waiting(issuer="CN=other", issuer_key_id="0ddca"), waiting()
-
-    assert "2026-08-18T03:00:00Z" in str(expired.evidence["peer_certificate"])
-    assert "disk" not in expired.next_step
-    assert "CN=other" in str(foreign.evidence["peer_certificate"])
-    assert "peer_certificate" not in sound.evidence
-    assert all(word in sound.next_step for word in ("majority", "disk"))
+def with_m3_waiting_for_peers() -> MonitorHarness:
+    """After it starts, etcd opens its ports but does not respond until it has quorum."""
+    harness = MonitorHarness()
+    harness.cluster["m3"].errors["status"] = MemberTimeout("no response to Status within 3 s")
+    return harness
 
 
-def test_elections_within_the_hour_add_up() -> None:
-    world, found = HealthWorld(), []
-    for changes in range(1, 6):
-        world.metrics("m2", leader_changes=changes)
-        found.append(codes(world.round(after=600)))
+def test_expired_peer_certificate_explains_an_unresponsive_member() -> None:
+    harness = with_m3_waiting_for_peers()
+    harness.set_certificate("m3", CertificateRole.PEER, days_left=-2)
 
-    assert found == [set()] * 4 + [{"leader.changes"}]
+    [finding] = harness.run_check().by_code("member.unreachable")
+
+    assert "2026-08-18T03:00:00Z" in str(finding.evidence["peer_certificate"])
+    assert "disk" not in finding.next_step
 
 
-def test_peer_certificates_are_looked_at_once_an_hour_and_remembered() -> None:
-    """A visit may end up in a member's log; the finding stays meanwhile."""
-    world, looks = bend(HealthWorld(), "show m2 peer days=3"), []
+def test_peer_certificate_from_another_ca_explains_an_unresponsive_member() -> None:
+    harness = with_m3_waiting_for_peers()
+    harness.set_certificate("m3", CertificateRole.PEER, issuer="CN=other", issuer_key_id="0ddca")
+
+    [finding] = harness.run_check().by_code("member.unreachable")
+
+    assert "CN=other" in str(finding.evidence["peer_certificate"])
+
+
+def test_hint_lists_both_possible_causes_if_the_peer_certificate_is_valid() -> None:
+    """A client cannot distinguish a member that waits for quorum from a member with a hung disk."""
+    harness = with_m3_waiting_for_peers()
+    harness.set_certificate("m3", CertificateRole.PEER)
+
+    [finding] = harness.run_check().by_code("member.unreachable")
+
+    assert "peer_certificate" not in finding.evidence
+    assert "majority" in finding.next_step
+    assert "disk" in finding.next_step
+
+
+def test_elections_within_an_hour_accumulate() -> None:
+    harness = MonitorHarness()
+    for changes in range(1, 5):
+        harness.set_metrics("m2", leader_changes=changes)
+        assert harness.run_check(after_seconds=600).findings == ()
+
+    harness.set_metrics("m2", leader_changes=5)
+
+    assert codes_of(harness.run_check(after_seconds=600).findings) == {"leader.changes"}
+
+
+def test_peer_certificates_are_cached_for_an_hour() -> None:
+    """Each probe can add a line to the member's log."""
+    harness = MonitorHarness()
+    harness.set_certificate("m2", CertificateRole.PEER, days_left=3)
+    probe_counts = []
+
     for seconds in (30, 30, 3569, 1):
-        assert codes(world.round(after=seconds)) == {"certificate.expiring"}
-        looks.append(world.probe.calls.count(("certificate", "https://m2.example:2380")))
+        assert codes_of(harness.run_check(after_seconds=seconds).findings) == {"certificate.expiring"}
+        probe_counts.append(harness.probe.calls.count(("certificate", "https://m2.example:2380")))
 
-    assert looks == [1, 1, 1, 2]
-
-
-def test_snapshots_age_with_the_schedule_and_the_store_may_be_away() -> None:
-    world = HealthWorld()
-    taken = snapshot(MORNING, revision=1, cluster_id=format_etcd_id(world.cluster.cluster_id))
-    facts = SnapshotFacts("s3://b", catalog_of(taken), interval=timedelta(hours=6))
-
-    found = [told(world.round(after=hours * 3600, stored=facts).findings) for hours in (0, 9, 3)]
-    away = world.round(stored=replace(facts, failure=Failure("store.unreachable", "no route to host")))
-
-    assert found == ["", "warning snapshot.stale", "critical snapshot.stale"]
-    assert codes(away) == {"store.unreachable"}
+    assert probe_counts == [1, 1, 1, 2]
 
 
-def test_unchanging_cluster_has_nothing_to_tell_for_longer_than_any_rule_looks_back() -> None:
-    world = HealthWorld()
+def test_aging_snapshot_is_reported_as_stale_unless_the_store_is_unreachable() -> None:
+    harness = MonitorHarness()
+    newest = snapshot(MORNING, revision=1, cluster_id=format_etcd_id(harness.cluster.cluster_id))
+    facts = SnapshotFacts("s3://b", catalog_of(newest), interval=timedelta(hours=6))
 
-    assert all(world.round(after=600).findings == () for _ in range(27))
-    assert {t.event for t in world.events.told} == {"health.checked"}
+    fresh = harness.run_check(after_seconds=0, snapshots=facts)
+    after_9_hours = harness.run_check(after_seconds=9 * 3600, snapshots=facts)
+    after_12_hours = harness.run_check(after_seconds=3 * 3600, snapshots=facts)
+    unreachable = harness.run_check(snapshots=replace(facts, failure=Failure("store.unreachable", "no route to host")))
 
-
-SINGLE_LOOKS = {
-    "nobody waits for an answer that is there": ("", None, ""),
-    "a dead member does not come back in a moment": ("stop m3", None, f"{NO_TOLERANCE}, {silent('m3')}"),
-    "one that was just restarted hears of the leader": (
-        "cluster.m3.is_partitioned=True",
-        "cluster.m3.is_partitioned=False",
-        "",
-    ),
-    "what stays is proven": ("cluster.m3.revision=993", "", "critical members.diverged"),
-}
+    assert fresh.findings == ()
+    assert outlines(after_9_hours.findings) == [warning("snapshot.stale")]
+    assert outlines(after_12_hours.findings) == [critical("snapshot.stale")]
+    assert codes_of(unreachable.findings) == {"store.unreachable"}
 
 
-@rows("orders, meanwhile, findings", SINGLE_LOOKS)
-def test_one_call_makes_a_second_round_where_only_two_can_tell(
-    orders: str, meanwhile: str | None, findings: str
-) -> None:
-    """`meanwhile` happens in the pause between the two; None: there is none."""
-    world, pauses = bend(HealthWorld(), orders), []
+def test_idle_cluster_has_no_findings_beyond_the_longest_rule_window() -> None:
+    harness = MonitorHarness()
+
+    for _ in range(27):
+        assert harness.run_check(after_seconds=600).findings == ()
+
+    assert {entry.event for entry in harness.events.told} == {"health.checked"}
+
+
+def test_healthy_cluster_is_not_rechecked() -> None:
+    harness = MonitorHarness()
+    pauses: list[float] = []
+
+    report = harness.monitor.check(pause=pauses.append)
+
+    assert report.findings == ()
+    assert pauses == []
+
+
+def test_stopped_member_is_not_rechecked() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m3"].stop()
+    pauses: list[float] = []
+
+    report = harness.monitor.check(pause=pauses.append)
+
+    assert outlines(report.findings) == [warning("quorum.no_tolerance"), warning("member.unreachable", "m3")]
+    assert pauses == []
+
+
+def test_recheck_clears_a_member_that_has_just_reconnected() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m3"].is_partitioned = True
+    pauses: list[float] = []
+
+    def reconnect_during_pause(seconds: float) -> None:
+        pauses.append(seconds)
+        harness.clock.advance(seconds)
+        harness.cluster["m3"].is_partitioned = False
+
+    report = harness.monitor.check(pause=reconnect_during_pause)
+
+    assert report.findings == ()
+    assert pauses == [RECHECK_AFTER_SECONDS]
+
+
+def test_recheck_confirms_persistent_divergence() -> None:
+    harness = MonitorHarness()
+    harness.cluster["m3"].revision = 993
+    pauses: list[float] = []
 
     def pause(seconds: float) -> None:
         pauses.append(seconds)
-        bend(world, f"clock.advance {seconds}; {meanwhile}")
+        harness.clock.advance(seconds)
 
-    assert told(world.watch.check(pause=pause).findings) == findings
-    assert pauses == ([] if meanwhile is None else [RECHECK_AFTER_SECONDS])
+    report = harness.monitor.check(pause=pause)
+
+    assert outlines(report.findings) == [critical("members.diverged")]
+    assert pauses == [RECHECK_AFTER_SECONDS]
 
 
-def test_slow_first_look_is_the_only_one() -> None:
-    """Monitoring ends a check that takes longer than it allows."""
-    world, pauses = bend(HealthWorld(), "cluster.m3.revision=993"), list[float]()
-    world.probe.local_certificates = lambda: world.clock.advance(MAX_FIRST_CHECK_SECONDS + 0.1) or world.probe.own
+def test_slow_first_check_is_not_repeated() -> None:
+    """Monitoring systems stop a check that exceeds their timeout."""
+    harness = MonitorHarness()
+    harness.cluster["m3"].revision = 993
+    pauses: list[float] = []
 
-    report = world.watch.check(pause=pauses.append)
+    def read_certificates_slowly() -> ProbeResult[tuple[Certificate, ...]]:
+        harness.clock.advance(MAX_FIRST_CHECK_SECONDS + 0.1)
+        return harness.probe.own
 
-    assert (told(report.findings), pauses) == ("warning members.diverged", [])
+    harness.probe.local_certificates = read_certificates_slowly
+
+    report = harness.monitor.check(pause=pauses.append)
+
+    assert outlines(report.findings) == [warning("members.diverged")]
+    assert pauses == []

@@ -1,4 +1,4 @@
-"""The health report on a screen, and what `doctor --explain` says of a code."""
+"""The terminal output of `health` and `doctor --explain`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from builders.command_line import CommandLine, Stream
+from builders.health_check import HealthCheckBuilder
 from etcd_dr.cli.health import clip_to_screen, finding_block, format_status_line, report_page
 from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.domain.findings import Finding, Severity
@@ -15,24 +16,30 @@ from etcd_dr.domain.health.findings.evaluation import finding_codes
 from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole, merge_similar_findings
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.hints import ShellCommand, hint
-from fakes.health_round import judged
 
-ESCAPES = "m2\x1b[2J"
+NAME_WITH_ESCAPES = "m2\x1b[2J"
 EVIDENCE = {"endpoint": "https://10.0.0.2:2379", "unknown": None, "silent_voters": ""}
 REPORT = HealthReport(
     cluster="prod",
     taken_at=datetime(2026, 8, 20, 3, 0, tzinfo=UTC),
     seconds=0.1,
     cluster_id=1,
-    quorum=Quorum(QuorumVerdict.CANNOT_TELL, "no member answers", would_tell="Look at the nodes."),
+    quorum=Quorum(QuorumVerdict.CANNOT_TELL, "no member responded", would_tell="Check the nodes."),
     members=(
         MemberHealth(
             "m1", MemberRole.LEADER, is_reachable=True, endpoint="https://10.0.0.1:2379", revision=7, has_leader=True
         ),
-        MemberHealth(ESCAPES, MemberRole.VOTER, is_reachable=False, failure="connection refused"),
+        MemberHealth(NAME_WITH_ESCAPES, MemberRole.VOTER, is_reachable=False, failure="connection refused"),
     ),
     findings=(
-        Finding("member.unreachable", Severity.CRITICAL, "silent", "Look at it.", member=ESCAPES, evidence=EVIDENCE),
+        Finding(
+            "member.unreachable",
+            Severity.CRITICAL,
+            "not responding",
+            "Check it.",
+            member=NAME_WITH_ESCAPES,
+            evidence=EVIDENCE,
+        ),
     ),
 )
 
@@ -41,25 +48,32 @@ def page(columns: int = 80) -> list[str]:
     return render_to_string(Screen(Stream(), columns=columns), report_page(REPORT)).splitlines()
 
 
-def test_verdict_comes_first_then_members_then_what_to_do() -> None:
-    """Whoever reads one line reads the verdict; evidence comes before advice."""
+def test_prints_the_verdict_then_members_then_evidence_then_hints() -> None:
     text = "\n".join(page())
 
     assert page()[0].startswith("CRITICAL prod: quorum status is unknown")
-    order = ["MEMBER", "code: member.unreachable (endpoint=", "next: Look at it"]
-    assert [text.index(words) for words in order] == sorted(text.index(words) for words in order)
+    order = ["MEMBER", "code: member.unreachable (endpoint=", "next: Check it"]
+    assert [text.index(part) for part in order] == sorted(text.index(part) for part in order)
     assert "unknown=" not in text
     assert "silent_voters" not in text
 
 
 def test_hint_for_an_unknown_quorum_is_printed_once() -> None:
-    text = render_to_string(Screen(Stream(), columns=80), report_page(judged("silence all")))
+    health = HealthCheckBuilder()
+    health.make_unreachable("m1", "m2", "m3")
+
+    text = render_to_string(Screen(Stream(), columns=80), report_page(health.report()))
 
     assert text.count("etcdctl endpoint status --cluster -w table") == 1
 
 
 def test_data_loss_is_the_headline_and_the_first_finding() -> None:
-    report = judged("status all revision=1; alarm NOSPACE m1; snapshot 0.04 revision=900")
+    health = HealthCheckBuilder()
+    health.set_status("m1", "m2", "m3", revision=1)
+    health.raise_alarm("m1", kind="NOSPACE")
+    store = health.add_store()
+    store.add_snapshot(days_ago=0.04, revision=900)
+    report = health.report()
 
     text = render_to_string(Screen(Stream(), columns=80), report_page(report))
 
@@ -83,25 +97,23 @@ def test_finding_aligns_its_hint_after_the_label_and_does_not_wrap_commands() ->
     ]
 
 
-def test_what_is_the_same_of_several_members_is_said_once() -> None:
-    def silent(member: str, host: str, next_step: str) -> Finding:
+def test_identical_findings_of_several_members_are_merged() -> None:
+    def unreachable(member: str, host: str, next_step: str) -> Finding:
         evidence = {"endpoint": f"https://{host}:2379", "error_code": "etcd.unreachable", "http": None}
         return Finding("member.unreachable", Severity.WARNING, "refused", next_step, member=member, evidence=evidence)
 
     hosts = {"m1": "10.0.0.1", "m2": "10.0.0.2"}
-    alike = [silent(name, host, f"Check the log on {host}.") for name, host in hosts.items()]
+    similar = [unreachable(name, host, f"Check the log on {host}.") for name, host in hosts.items()]
 
-    [told] = merge_similar_findings(alike)
+    [merged] = merge_similar_findings(similar)
 
-    assert (told.member, told.next_step) == (
-        "m1, m2",
-        "Check the log on HOST.\nReplace HOST with each of these hosts: 10.0.0.1, 10.0.0.2.",
-    )
-    assert told.evidence["endpoint"] == "https://10.0.0.1:2379, https://10.0.0.2:2379"
+    assert merged.member == "m1, m2"
+    assert merged.next_step == "Check the log on HOST.\nReplace HOST with each of these hosts: 10.0.0.1, 10.0.0.2."
+    assert merged.evidence["endpoint"] == "https://10.0.0.1:2379, https://10.0.0.2:2379"
 
 
-def test_connection_error_that_differs_only_in_the_host_is_reported_once():
-    def finding(member, host, cause):
+def test_connection_error_that_differs_only_in_the_host_is_reported_once() -> None:
+    def finding(member: str, host: str, cause: str) -> Finding:
         evidence = {"endpoint": f"https://{host}:2379", "error_code": "etcd.tls"}
         step = f"Run: openssl s_client -connect {host}:2379"
         return Finding("member.tls", Severity.WARNING, f"{host}: {cause}", step, member=member, evidence=evidence)
@@ -120,7 +132,7 @@ def test_connection_error_that_differs_only_in_the_host_is_reported_once():
     assert other == expired
 
 
-def test_commands_for_one_host_are_not_merged_unless_the_connection_failed():
+def test_commands_for_one_host_are_not_merged_unless_the_connection_failed() -> None:
     findings = tuple(
         Finding(
             "disk.slow",
@@ -136,15 +148,14 @@ def test_commands_for_one_host_are_not_merged_unless_the_connection_failed():
     assert merge_similar_findings(findings) == findings
 
 
-def test_page_fits_80_columns_and_is_free_of_foreign_escapes() -> None:
-    """A member may call itself anything."""
+def test_page_fits_80_columns_and_strips_escape_sequences() -> None:
+    """Member names are untrusted input."""
     assert max(map(len, page())) <= 80
     assert "\x1b" not in "\n".join(page())
     assert "\x1b" not in format_status_line(REPORT)
 
 
-def test_change_is_one_line_with_its_time() -> None:
-    """For a log of what happened during the night."""
+def test_status_line_is_a_single_line_with_a_timestamp() -> None:
     assert format_status_line(REPORT).startswith("2026-08-20 03:00:00 CRITICAL prod: ")
     assert "\n" not in format_status_line(REPORT)
 
@@ -153,28 +164,31 @@ def test_report_that_is_taller_than_the_screen_keeps_its_top() -> None:
     """The verdict must not scroll away."""
     lines = [f"line {number}" for number in range(50)]
 
-    shown = clip_to_screen(lines, rows=24)
+    visible = clip_to_screen(lines, rows=24)
 
-    assert len(shown) == 23
-    assert shown[0] == "line 0"
-    assert shown[-1].startswith("... 28 more lines")
+    assert len(visible) == 23
+    assert visible[0] == "line 0"
+    assert visible[-1].startswith("... 28 more lines")
     assert clip_to_screen(lines, rows=60) == lines
 
 
 @pytest.mark.parametrize("code", ["quorum.lost", "log.wal_damaged", "etcd.ghost", "backup.none"])
-def test_code_is_explained_whatever_it_is_found_in(code: str, tmp_path: Path) -> None:
-    """Clusters, nodes over ssh, Talos nodes, and what they share."""
-    done = CommandLine(tmp_path)("doctor", "--explain", code, "-o", "json")
+def test_explains_cluster_host_talos_and_shared_codes(code: str, tmp_path: Path) -> None:
+    result = CommandLine(tmp_path)("doctor", "--explain", code, "-o", "json")
 
-    known = finding_codes()[code]
-    assert done.status == 0
-    assert done.document == {"code": code, "symptom": known.symptom, "checked": known.checked, "remedy": known.remedy}
+    definition = finding_codes()[code]
+    assert result.status == 0
+    assert result.document == {
+        "code": code,
+        "symptom": definition.symptom,
+        "checked": definition.checked,
+        "remedy": definition.remedy,
+    }
 
 
-def test_unknown_code_names_those_that_are_near(tmp_path: Path) -> None:
-    """A family's name leads to its codes."""
-    done = CommandLine(tmp_path)("doctor", "--explain", "quorum")
+def test_unknown_code_suggests_codes_with_the_same_prefix(tmp_path: Path) -> None:
+    result = CommandLine(tmp_path)("doctor", "--explain", "quorum")
 
-    assert done.status != 0
-    assert "quorum.lost" in done.err
-    assert "log.address" not in done.err
+    assert result.status != 0
+    assert "quorum.lost" in result.err
+    assert "log.address" not in result.err

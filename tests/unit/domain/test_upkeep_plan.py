@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from builders.health_check import HealthCheckBuilder
 from etcd_dr.domain.defragmentation import MaintenanceRecord
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.maintenance.plan import (
@@ -12,17 +13,16 @@ from etcd_dr.domain.maintenance.plan import (
     liveness_probe_blocker,
     plan_defragmentation,
 )
-from fakes.health_round import Members
 
 MIB = 1 << 20
 
 
 def plan_for(*, file_mib: int, used_mib: int, quota_mib: int, has_alarm: bool = False) -> DefragmentationPlan:
-    members = Members()
-    members.size("m2", file_mib, used=used_mib, quota=quota_mib)
+    health = HealthCheckBuilder()
+    health.set_database_size("m2", file_mib=file_mib, used_mib=used_mib, quota_mib=quota_mib)
     if has_alarm:
-        members.alarm("NOSPACE", "m2")
-    return plan_defragmentation(ClusterCheck(members.seen), MaintenanceRecord(), when_needed=True)
+        health.raise_alarm("m2", kind="NOSPACE")
+    return plan_defragmentation(ClusterCheck(health.observation), MaintenanceRecord(), when_needed=True)
 
 
 @pytest.mark.parametrize(

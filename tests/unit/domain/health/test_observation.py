@@ -20,8 +20,8 @@ def histograms(draw: st.DrawFn) -> Histogram:
 
 
 @given(histograms(), st.floats(0.01, 1.0))
-def test_quantile_is_a_bound_below_which_that_share_lies(histogram: Histogram, share: float) -> None:
-    """At least the asked share of observations is at or below the bound, unless it lies beyond the last one."""
+def test_quantile_is_an_upper_bound_for_the_requested_share(histogram: Histogram, share: float) -> None:
+    """If the quantile is in the infinite bucket, the last finite bound is returned."""
     bound = histogram.quantile(share)
 
     if histogram.count == 0:
@@ -34,24 +34,28 @@ def test_quantile_is_a_bound_below_which_that_share_lies(histogram: Histogram, s
 
 
 @given(histograms(), histograms())
-def test_since_never_counts_negative(now: Histogram, before: Histogram) -> None:
-    """After a restart the new numbers stand for themselves."""
+def test_histogram_difference_is_never_negative(now: Histogram, before: Histogram) -> None:
+    """After a restart, the new counts are used unchanged."""
     assert all(count >= 0 for _, count in now.since(before).buckets)
 
 
-def test_since_is_what_was_added_and_of_nothing_there_is_no_quantile() -> None:
-    before, now = Histogram(((0.1, 90.0), (INF, 100.0))), Histogram(((0.1, 90.0), (INF, 150.0)))
+def test_since_returns_new_samples_and_an_empty_histogram_has_no_quantile() -> None:
+    before = Histogram(((0.1, 90.0), (INF, 100.0)))
+    now = Histogram(((0.1, 90.0), (INF, 150.0)))
 
     assert now.since(before) == Histogram(((0.1, 0.0), (INF, 50.0)))
     assert Histogram().quantile(0.99) is None
 
 
-def test_counter_that_went_back_counts_from_zero_and_an_unknown_one_stays_unknown() -> None:
-    assert [increase(*pair) for pair in ((7, 5), (3, 5), (None, 5), (3, None))] == [2, 3, None, None]
+def test_increase_handles_counter_resets_and_unknown_values() -> None:
+    assert increase(7, 5) == 2
+    assert increase(3, 5) == 3
+    assert increase(None, 5) is None
+    assert increase(3, None) is None
 
 
 @pytest.mark.parametrize(
-    ("readings", "apart"),
+    ("readings", "skew_seconds"),
     [
         ((), 0.0),
         ((ClockReading(9.0, 0.5),), 0.0),
@@ -61,8 +65,8 @@ def test_counter_that_went_back_counts_from_zero_and_an_unknown_one_stays_unknow
         ((ClockReading(-30.0, 0.0), ClockReading(30.0, 0.0), ClockReading(0.0, 100.0)), 60.0),
     ],
 )
-def test_distance_is_what_remains_between_the_farthest_readings(
-    readings: tuple[ClockReading, ...], apart: float
+def test_confirmed_skew_is_the_largest_difference_minus_the_uncertainty(
+    readings: tuple[ClockReading, ...], skew_seconds: float
 ) -> None:
-    """Each reading is the middle of an interval; one that could be anything hides no difference of others."""
-    assert confirmed_skew_seconds(readings) == pytest.approx(apart)
+    """Each reading is an interval. A very uncertain reading must not hide the skew between other readings."""
+    assert confirmed_skew_seconds(readings) == pytest.approx(skew_seconds)

@@ -1,4 +1,4 @@
-"""What a node signs and trusts with, read from its files without their secrets."""
+"""Fingerprints of a node's signing keys and certificate authorities."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from etcd_dr.domain.nodes.keys import fingerprint_node_files, fingerprint_pem, r
 from etcd_dr.domain.records import canonical_json
 from fakes.node_keys import NodeAuthority, NodeKey
 
-KEY, OTHER = NodeKey(), NodeKey()
+KEY = NodeKey()
+OTHER = NodeKey()
 MANIFEST = b"""\
 spec:
   containers:
@@ -26,8 +27,8 @@ spec:
 """
 
 
-def test_key_has_in_every_form_the_fingerprint_that_openssl_gives_it() -> None:
-    """Only its public part is in it, so that a rewritten file is no other key; a person can compare by hand."""
+def test_fingerprint_matches_openssl_for_every_key_encoding() -> None:
+    """Only the public key is hashed, so converting a file keeps its fingerprint, and users can verify it manually."""
     command = ["openssl", "pkey", "-pubout", "-outform", "DER"]
     der = subprocess.run(command, input=KEY.pkcs8, capture_output=True, check=True).stdout
 
@@ -35,8 +36,7 @@ def test_key_has_in_every_form_the_fingerprint_that_openssl_gives_it() -> None:
         assert [part.key for part in fingerprint_pem(form)] == [hashlib.sha256(der).hexdigest()]
 
 
-def test_every_key_of_a_file_counts_and_what_is_none_does_not() -> None:
-    """A file of public keys may name several, and may have been damaged in between."""
+def test_fingerprints_every_valid_key_in_a_file_and_skips_the_rest() -> None:
     damaged = b"-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n"
 
     parts = fingerprint_pem(KEY.public + damaged + b"# a word\n" + OTHER.public)
@@ -44,8 +44,7 @@ def test_every_key_of_a_file_counts_and_what_is_none_does_not() -> None:
     assert [part.key for part in parts] == [KEY.fingerprint, OTHER.fingerprint]
 
 
-def test_flags_are_those_in_force() -> None:
-    """In their order, with repeated ones, and without comments."""
+def test_reads_repeated_flags_in_order_and_skips_comments() -> None:
     flags = read_flags(MANIFEST)
 
     assert flags == {
@@ -62,8 +61,7 @@ def test_flags_are_those_in_force() -> None:
     assert read_flags(b"- etcd\n- --etcd-prefix=/other") == {}
 
 
-def test_manifest_says_which_keys_sign_and_which_are_accepted() -> None:
-    """Whatever the files are called."""
+def test_manifest_flags_determine_the_signing_and_verification_keys() -> None:
     files = {
         "/etc/kubernetes/manifests/kube-apiserver.yaml": MANIFEST,
         "/keys/now.pem": KEY.public,
@@ -77,8 +75,8 @@ def test_manifest_says_which_keys_sign_and_which_are_accepted() -> None:
     assert node.verification_keys == {KEY.fingerprint, OTHER.fingerprint}
 
 
-def test_certificates_that_sign_nothing_are_no_authorities() -> None:
-    """They are renewed each year, and nobody has to be told."""
+def test_leaf_certificates_are_not_listed_as_authorities() -> None:
+    """Leaf certificates are renewed every year, which is not worth reporting."""
     authority = NodeAuthority()
     files = {
         "/pki/ca.crt": authority.certificate,
@@ -92,19 +90,19 @@ def test_certificates_that_sign_nothing_are_no_authorities() -> None:
     assert node.token_keys == ()
 
 
-def test_nothing_secret_is_kept() -> None:
-    """A manifest is read by everybody who may list a bucket."""
-    kept = canonical_json(fingerprint_node_files("cp1", {"/pki/sa.key": KEY.pkcs8})).decode()
+def test_fingerprints_contain_no_private_key() -> None:
+    """Anyone with read access to the bucket can read a manifest."""
+    serialized = canonical_json(fingerprint_node_files("cp1", {"/pki/sa.key": KEY.pkcs8})).decode()
 
-    assert "PRIVATE" not in kept
-    assert len(kept) < 250
+    assert "PRIVATE" not in serialized
+    assert len(serialized) < 250
 
 
-def test_authorities_of_the_whole_world_are_left_out() -> None:
-    """A configuration that keeps /etc whole would fill each manifest with them."""
-    world = {f"/etc/ssl/certs/{number}.pem": NodeAuthority().certificate for number in range(17)}
-    bundle = {"/etc/ssl/cert.pem": b"".join(world.values())}
+def test_system_trust_store_is_omitted() -> None:
+    """Otherwise, backing up all of /etc would add every public CA to each manifest."""
+    system_cas = {f"/etc/ssl/certs/{number}.pem": NodeAuthority().certificate for number in range(17)}
+    bundle = {"/etc/ssl/cert.pem": b"".join(system_cas.values())}
 
-    node = fingerprint_node_files("cp1", {**world, **bundle, "/pki/ca.crt": NodeAuthority().certificate})
+    node = fingerprint_node_files("cp1", {**system_cas, **bundle, "/pki/ca.crt": NodeAuthority().certificate})
 
     assert [file.path for file in node.authorities] == ["/pki/ca.crt"]

@@ -33,7 +33,7 @@ def pod(failure_threshold: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("member_name", "seconds"), [("etcd-0", 30), ("etcd-1", 600), ("another-name", 30)])
-def test_running_pod_counts_during_a_rollout(member_name: str, seconds: int) -> None:
+def test_uses_the_probe_of_the_running_pod_during_a_rollout(member_name: str, seconds: int) -> None:
     statefulset = StatefulSet({"spec": {"template": pod(60)}})
     report = StatefulSetReport("db", "etcd", statefulset, pods={"etcd-0": pod(3), "etcd-1": pod(60)})
 

@@ -1,172 +1,228 @@
-"""One observation: what is asked, what is not asked, and that nothing holds it up."""
+"""The requests that the cluster observer sends, and its handling of requests that hang."""
 
 from __future__ import annotations
 
 import queue
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator
 
 import pytest
 
+from builders.health_monitor import LONG_TIMEOUT, MonitorHarness
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.domain.members.observation import Observation
 from etcd_dr.errors import EtcdError
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
-from etcd_dr.workflows.lanes import Lanes
+from etcd_dr.workflows.lanes import Lane, Lanes
 from fakes.clock import MORNING, FakeClock
-from scenarios.health_world import PATIENT, HealthWorld
 
 M1, M2, M3 = (f"https://m{number}.example:2379" for number in (1, 2, 3))
 
 
-def test_every_question_of_a_healthy_member_is_answered_and_no_hash_is_asked_for() -> None:
-    """HashKV stops a member while it runs."""
-    world = HealthWorld()
+def test_healthy_members_are_fully_probed_without_hashkv() -> None:
+    """HashKV blocks a member while it runs."""
+    harness = MonitorHarness()
 
-    seen = world.observer.observe()
+    observation = harness.observer.observe()
 
-    assert (seen.taken_at, [e.endpoint for e in seen.endpoints]) == (MORNING, [M1, M2, M3])
-    for e in seen.endpoints:
+    assert observation.taken_at == MORNING
+    assert [observed.endpoint for observed in observation.endpoints] == [M1, M2, M3]
+    for observed in observation.endpoints:
         assert all(
-            each.is_known for each in (e.status, e.status_again, e.members, e.quorum_read, e.alarms, e.http.metrics)
+            result.is_known
+            for result in (
+                observed.status,
+                observed.status_again,
+                observed.members,
+                observed.quorum_read,
+                observed.alarms,
+                observed.http.metrics,
+            )
         )
-    assert {p.url for p in seen.peer_certificates} == {m.row.peer_urls[0] for m in world.cluster.members}
-    assert seen.local_certificates.is_known
-    assert {method for _, method in world.cluster.calls} == {"status", "member_list", "read", "alarms"}
+    assert {peer.url for peer in observation.peer_certificates} == {
+        member.row.peer_urls[0] for member in harness.cluster.members
+    }
+    assert observation.local_certificates.is_known
+    assert {method for _, method in harness.cluster.calls} == {"status", "member_list", "read", "alarms"}
 
 
-def test_of_a_dead_member_only_the_name_is_looked_up_and_one_failed_call_takes_no_other_with_it() -> None:
-    """By the addresses behind the name the member is found that the endpoint belongs to."""
-    world = HealthWorld()
-    world.stop("m2")
-    world.cluster["m3"].errors["member_list"] = EtcdError("internal error")
-    world.probe.names = {f"{member.name}.example": ("10.0.0.2",) for member in world.cluster.members}
+def test_stopped_member_is_resolved_and_a_failed_request_does_not_affect_others() -> None:
+    """The resolved addresses identify the member that an unreachable endpoint belongs to."""
+    harness = MonitorHarness()
+    harness.cluster["m2"].stop()
+    harness.cluster["m3"].errors["member_list"] = EtcdError("internal error")
+    harness.probe.names = {f"{member.name}.example": ("10.0.0.2",) for member in harness.cluster.members}
 
-    sound, dead, bent = world.observer.observe().endpoints
+    healthy, stopped, failing = harness.observer.observe().endpoints
 
-    assert (dead.status.failure_code, dead.members.was_attempted, dead.status_again.was_attempted) == (
-        "etcd.unreachable",
-        False,
-        False,
-    )
-    assert (sound.addresses, dead.addresses, bent.addresses) == ((), ("10.0.0.2",), ())
-    assert (bent.members.failure_code, bent.status.is_known, bent.status_again.is_known) == ("etcd", True, True)
-
-
-def test_without_a_probe_nothing_is_asked_over_http() -> None:
-    world = HealthWorld()
-
-    seen = ClusterObserver(world.connector, None, clock=world.clock, options=PATIENT).observe()
-
-    assert not any(e.http.health.was_attempted for e in seen.endpoints)
-    assert (seen.peer_certificates, seen.local_certificates.was_attempted) == ((), False)
+    assert stopped.status.failure_code == "etcd.unreachable"
+    assert stopped.members.was_attempted is False
+    assert stopped.status_again.was_attempted is False
+    assert healthy.addresses == ()
+    assert stopped.addresses == ("10.0.0.2",)
+    assert failing.addresses == ()
+    assert failing.members.failure_code == "etcd"
+    assert failing.status.is_known
+    assert failing.status_again.is_known
 
 
-def test_pages_can_be_served_elsewhere_and_peer_ports_left_alone() -> None:
-    """--listen-metrics-urls: pages at one port, the certificate that clients meet at the other."""
-    world = HealthWorld(options=ObserveOptions(deadline_seconds=60, http_urls={M1: "http://m1.example:2381"}))
+def test_no_http_requests_are_sent_without_a_probe() -> None:
+    harness = MonitorHarness()
 
-    seen = world.observer.observe(probe_peers=False)
+    observation = ClusterObserver(harness.connector, None, clock=harness.clock, options=LONG_TIMEOUT).observe()
+
+    assert not any(observed.http.health.was_attempted for observed in observation.endpoints)
+    assert observation.peer_certificates == ()
+    assert observation.local_certificates.was_attempted is False
+
+
+def test_uses_a_separate_http_url_and_can_skip_peer_ports() -> None:
+    """With --listen-metrics-urls, the metrics and the server certificate are on different ports."""
+    harness = MonitorHarness(options=ObserveOptions(deadline_seconds=60, http_urls={M1: "http://m1.example:2381"}))
+
+    observation = harness.observer.observe(probe_peers=False)
 
     visits = {("visit", url) for url in ("http://m1.example:2381", M2, M3)}
-    assert set(world.probe.calls) == {*visits, ("certificate", M1)}
-    assert seen.peer_certificates == ()
-    assert seen.endpoints[0].http.certificate.value is not None
-    assert seen.endpoints[0].http.certificate.value.source == M1
+    assert set(harness.probe.calls) == {*visits, ("certificate", M1)}
+    assert observation.peer_certificates == ()
+    assert observation.endpoints[0].http.certificate.value is not None
+    assert observation.endpoints[0].http.certificate.value.source == M1
 
 
-def test_unusable_configuration_is_a_value_and_raises_nothing() -> None:
-    [seen] = HealthWorld(endpoints=["no endpoint"]).observer.observe().endpoints
+def test_invalid_endpoint_is_recorded_as_a_failure() -> None:
+    [observation] = MonitorHarness(endpoints=["no endpoint"]).observer.observe().endpoints
 
-    assert seen.status.failure_code == "config"
+    assert observation.status.failure_code == "config"
 
 
-def test_members_that_are_found_late_have_what_is_left_of_the_time() -> None:
-    """Here nothing is: a round that came after the doctor has gone would be lost with all that it knows."""
-    world = HealthWorld(endpoints=[M1, M2], options=ObserveOptions(deadline_seconds=60, total_seconds=0.01))
+def test_discovered_members_are_skipped_if_no_time_remains() -> None:
+    """`doctor` would discard the entire observation if it arrived after the timeout."""
+    harness = MonitorHarness(endpoints=[M1, M2], options=ObserveOptions(deadline_seconds=60, total_seconds=0.01))
 
-    assert [each.endpoint for each in world.observer.observe().endpoints] == [M1, M2]
+    assert [observed.endpoint for observed in harness.observer.observe().endpoints] == [M1, M2]
 
 
 @pytest.fixture
 def release() -> Iterator[threading.Event]:
-    """What hangs waits for this, which is set at the end of the test."""
+    """An event that blocks hung tasks until the test finishes."""
     event = threading.Event()
     yield event
     event.set()
 
 
-def hasty(world: HealthWorld) -> ClusterObserver:
-    return ClusterObserver(world.connector, world.probe, clock=SystemClock(), options=ObserveOptions(0.2))
+class SynchronizedLanes(Lanes):
+    """Applies the deadline only to the lanes in `hung`, so that a busy machine cannot time out the others.
+
+    If `has_blocked` is specified, each wait also lasts until a hung lane sets that event.
+    """
+
+    def __init__(self, hung: set[str], has_blocked: threading.Event | None = None) -> None:
+        super().__init__(SystemClock())
+        self.hung = hung
+        self._has_blocked = has_blocked
+        self._hung_lanes: list[Lane] = []
+
+    def wait(self, lanes: Iterable[Lane], *, until: float) -> None:
+        lanes = list(lanes)
+        for lane in lanes:
+            if lane.name in self.hung:
+                self._hung_lanes.append(lane)
+            else:
+                assert lane.done.wait(60), lane.name
+        if self._has_blocked is not None:
+            assert self._has_blocked.wait(60)
+        super().wait(lanes, until=until)
+
+    def join_hung_lanes(self) -> None:
+        """Wait for the hung lanes after the test has unblocked them."""
+        for lane in self._hung_lanes:
+            assert lane.done.wait(60), lane.name
+        self.hung.clear()
 
 
-def look_until(is_enough: Callable[[Observation], bool], look: Callable[[], Observation]) -> Observation:
-    """Return the first look that got the answers there are: a pause of the machine costs a short one any of them."""
-    return next(seen for seen in (look() for _ in range(60)) if is_enough(seen))
+def observer_with_short_timeout(harness: MonitorHarness, lanes: Lanes) -> ClusterObserver:
+    observer = ClusterObserver(harness.connector, harness.probe, clock=SystemClock(), options=ObserveOptions(0.2))
+    observer.lanes = lanes
+    return observer
 
 
-def test_what_hangs_is_told_as_silent_and_not_asked_again_until_it_comes_back() -> None:
-    """As a name lookup does, beyond every deadline; everything else is there."""
-    world, peer = HealthWorld(), "https://m3.example:2380"
-    held, observer = [world.probe.hold(M2), world.probe.hold(peer)], hasty(world)
+def test_hung_probe_times_out_and_is_not_repeated_until_it_returns() -> None:
+    """A DNS lookup can block beyond any deadline."""
+    harness = MonitorHarness()
+    peer_url = "https://m3.example:2380"
+    unblock_http = harness.probe.hold(M2)
+    unblock_peer = harness.probe.hold(peer_url)
+    lanes = SynchronizedLanes(hung={f"http {M2}", f"peer {peer_url}"})
+    observer = observer_with_short_timeout(harness, lanes)
 
-    def has_the_rest(seen: Observation) -> bool:
-        answers = [answer for e in seen.endpoints for answer in (e.status, e.http.health)]
-        return sum(answer.is_known for answer in (*answers, *(p.certificate for p in seen.peer_certificates))) == 7
+    observations = [observer.observe(), observer.observe()]
+    unblock_http.set()
+    unblock_peer.set()
+    lanes.join_hung_lanes()
 
-    rounds = [look_until(has_the_rest, observer.observe) for _ in range(2)]
-    visits = world.probe.calls.count(("visit", M2))
-    for event in held:
-        event.set()
-
-    assert visits == 1
-    for seen in rounds:
-        assert seen.endpoints[1].http.health.failure_code == "etcd.timeout"
-        assert {p.url: p.certificate.failure_code for p in seen.peer_certificates}[peer] == "etcd.timeout"
-    assert look_until(lambda seen: seen.endpoints[1].http.health.is_known, observer.observe)
-
-
-def test_member_that_hangs_in_grpc_keeps_what_it_said_before(release: threading.Event) -> None:
-    world = HealthWorld()
-    world.cluster.on_call = lambda endpoint, method: (endpoint, method) == (M2, "member_list") and release.wait()
-
-    # By another observer each time: one does not ask again what hangs.
-    stuck = look_until(lambda seen: seen.endpoints[1].status.is_known, lambda: hasty(world).observe()).endpoints[1]
-
-    assert (stuck.members.failure_code, stuck.status_again.was_attempted) == ("etcd.timeout", False)
-    assert world.cluster.open_connections[M2] == 0
+    assert harness.probe.calls.count(("visit", M2)) == 1
+    for observation in observations:
+        assert all(observed.status.is_known for observed in observation.endpoints)
+        assert [observed.http.health.is_known for observed in observation.endpoints] == [True, False, True]
+        assert observation.endpoints[1].http.health.failure_code == "etcd.timeout"
+        certificates = {peer.url: peer.certificate for peer in observation.peer_certificates}
+        assert certificates.pop(peer_url).failure_code == "etcd.timeout"
+        assert [result.is_known for result in certificates.values()] == [True, True]
+    assert observer.observe().endpoints[1].http.health.is_known
 
 
-def test_lanes_ask_side_by_side_and_free_their_names() -> None:
-    """Each needs the others to be under way, so one after the other they would hang."""
-    lanes, meeting = Lanes(FakeClock()), threading.Barrier(3)
+def test_responses_before_a_hung_grpc_call_are_kept(release: threading.Event) -> None:
+    harness = MonitorHarness()
+    has_blocked = threading.Event()
 
-    started = [lanes.start(f"lane {n}", lambda: meeting.wait(60)) for n in range(3)]
+    def block_member_list(endpoint: str, method: str) -> None:
+        if endpoint == M2 and method == "member_list":
+            has_blocked.set()
+            release.wait()
+
+    harness.cluster.on_call = block_member_list
+    lanes = SynchronizedLanes(hung={f"identity {M2}"}, has_blocked=has_blocked)
+
+    stuck = observer_with_short_timeout(harness, lanes).observe().endpoints[1]
+
+    assert stuck.status.is_known
+    assert stuck.members.failure_code == "etcd.timeout"
+    assert stuck.status_again.was_attempted is False
+    assert harness.cluster.open_connections[M2] == 0
+
+
+def test_lanes_run_concurrently_and_free_their_names() -> None:
+    """The tasks would block at the barrier if they ran sequentially."""
+    lanes = Lanes(FakeClock())
+    barrier = threading.Barrier(3)
+
+    started = [lanes.start(f"lane {n}", lambda: barrier.wait(60)) for n in range(3)]
     lanes.wait(started, until=FakeClock().monotonic() + 60)
 
     assert all(lane.is_done for lane in started)
     assert not lanes.start("lane 0", lambda: None).was_rejected
 
 
-def test_lanes_that_hang_are_bounded_not_asked_again_and_not_waited_for(release: threading.Event) -> None:
-    """So one thread is lost for each name at most, whatever a member list says, and there is one deadline for all."""
+def test_hung_lanes_are_limited_and_share_one_deadline(release: threading.Event) -> None:
+    """At most one thread leaks for each name, regardless of the size of the member list."""
     clock = FakeClock()
-    lanes, until = Lanes(clock, limit=4), clock.monotonic() + 3600
+    lanes = Lanes(clock, limit=4)
+    until = clock.monotonic() + 3600
     lanes.start("dns", release.wait)
-    again = lanes.start("dns", lambda: pytest.fail("must not run"))
+    duplicate = lanes.start("dns", lambda: pytest.fail("must not run"))
     started = [lanes.start(f"lane {n}", release.wait) for n in range(9)]
     clock.advance(3600)
 
     lanes.wait(started, until=until)
 
-    assert (again.was_rejected, again.is_done) == (True, True)
+    assert duplicate.was_rejected
+    assert duplicate.is_done
     assert [lane.was_rejected for lane in started] == [lane.is_done for lane in started] == [False] * 3 + [True] * 6
 
 
-def test_lane_that_ends_in_an_error_is_done_and_frees_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A defect must not look like a member that hangs."""
+def test_lane_that_raises_finishes_and_frees_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A bug must not be reported as a hung member."""
     errors: queue.Queue[object] = queue.Queue()
-    monkeypatch.setattr(threading, "excepthook", lambda hook: errors.put(hook.exc_type))  # the interpreter's, not ours
+    monkeypatch.setattr(threading, "excepthook", lambda hook: errors.put(hook.exc_type))
     lanes = Lanes(FakeClock())
 
     lane = lanes.start("broken", lambda: {}["missing"])
@@ -176,10 +232,10 @@ def test_lane_that_ends_in_an_error_is_done_and_frees_its_name(monkeypatch: pyte
     assert not lanes.start("broken", lambda: None).was_rejected
 
 
-def test_lane_for_which_there_was_no_thread_does_not_count_as_hanging() -> None:
-    """A pod at its limit of processes must not be blind to a member until it is started again."""
+def test_lane_frees_its_name_if_its_thread_cannot_start() -> None:
+    """Otherwise, a pod that reached its process limit once would skip a member until the pod restarts."""
     lanes = Lanes(FakeClock())
-    before = threading.stack_size(1 << 46)  # more than there is: no thread can be made
+    before = threading.stack_size(1 << 46)  # No thread can allocate a stack of this size.
     try:
         with pytest.raises(RuntimeError):
             lanes.start("m1", lambda: None)

@@ -1,4 +1,4 @@
-"""What the documentation says of findings is what the rules say: every code, severity, threshold and runbook."""
+"""The documented finding codes, severities, thresholds and runbooks match the rules."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ DOCS = PAGE.parents[1]
 ROW = re.compile(r"^\| `([a-z]+\.[a-z0-9_]+)` \| ([a-z, ]+) \| (.+) \| (.+) \|$", re.MULTILINE)
 
 
-def test_page_is_made_from_the_rules() -> None:
-    """After a change of the rules: make pages"""
+def test_generated_pages_are_up_to_date() -> None:
+    """If this test fails, run `make pages`."""
     assert render_page() == TEXT
     assert render_releases_page() == RELEASES_PAGE.read_text(encoding="utf-8")
 
 
-def test_every_code_has_exactly_one_row_and_every_runbook_that_is_linked_is_there() -> None:
+def test_every_code_is_listed_once_and_every_linked_runbook_exists() -> None:
     linked = set(re.findall(r"\(\.\./(runbooks/[a-z-]+\.md)\)", TEXT))
 
     assert sorted(code for code, *_ in ROW.findall(TEXT)) == sorted(finding_codes())
@@ -33,24 +33,23 @@ def test_every_code_has_exactly_one_row_and_every_runbook_that_is_linked_is_ther
     assert all((DOCS / path).is_file() for path in linked)
 
 
-def test_one_code_means_one_thing() -> None:
-    """`--explain` does not ask for the platform, so rules that share a code share its words."""
+def test_each_code_has_one_definition() -> None:
+    """`--explain` takes no platform, so rules that share a code must share its description."""
     codes = [*{code for rules in RULES.values() for rule in rules for code in rule.codes}, *LEGACY_CODES]
 
     assert len(codes) == len(finding_codes())
 
 
-def test_every_rule_is_run() -> None:
-    """A rule whose file is not listed for what it judges would find nothing."""
-    files = [import_module(f"{findings.__name__}.{file.name}") for file in iter_modules(findings.__path__)]
-    written = {id(rule): rule for file in files for rule in vars(file).values() if isinstance(rule, Rule)}
-    run = {id(rule) for rules in RULES.values() for rule in rules}
+def test_every_rule_is_registered() -> None:
+    """A rule never runs unless its module is listed for the rule's subject."""
+    modules = [import_module(f"{findings.__name__}.{module.name}") for module in iter_modules(findings.__path__)]
+    defined = {id(rule): rule for module in modules for rule in vars(module).values() if isinstance(rule, Rule)}
+    registered = {id(rule) for rules in RULES.values() for rule in rules}
 
-    assert [rule.codes for number, rule in written.items() if number not in run] == []
+    assert [rule.codes for rule_id, rule in defined.items() if rule_id not in registered] == []
 
 
 def test_every_threshold_is_documented_with_its_default() -> None:
-    """A number in the page that is not the code's would be a lie."""
     page = (DOCS / "reference" / "health-thresholds.md").read_text()
     rows = re.findall(r"^\| `(\w+)` \| ([0-9.]+) \|", page, re.MULTILINE)
     documented = {name: float(value) for name, value in rows}

@@ -1,279 +1,79 @@
-"""What the doctor finds on nodes: an observation for each code, what must not be found, and what is advised.
-
-`third(...)` is two healthy nodes and a third with some fields of `NodeReport` changed.
-"""
+"""The findings and hints that `doctor` reports for hosts."""
 
 from __future__ import annotations
 
 import re
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
 
-from etcd_dr.domain.cluster import Alarm, Member
+from builders.findings import first_finding
+from builders.health_check import HealthCheckBuilder
+from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes, unreachable_members, with_log_causes
 from etcd_dr.domain.health.log_causes import CAUSES, LogCause
-from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.member_records import MemberRecords, RaftSnapshot
+from etcd_dr.domain.members.member_records import MemberRecords
 from etcd_dr.domain.members.observation import ClockReading, ProbeResult
-from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
+from etcd_dr.domain.members.quorum import QuorumVerdict
+from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState
 from etcd_dr.domain.nodes.report import (
     ContainerStatus,
-    DiskSpace,
-    HostCertificate,
     NodeReport,
-    PathStatus,
-    PodManifest,
     UnitState,
 )
-from etcd_dr.domain.stored_membership import RaftMembers
-from etcd_dr.errors import Failure
-from fakes.catalog import catalog_of, snapshot
 from fakes.etcd_logs import ETCD_LOGS
-from fakes.health_round import judged
+from fakes.host_observations import (
+    DATA_WITHOUT_WAL,
+    ETCD_STOPPED,
+    HOST_EXAMPLES,
+    LAUNCH,
+    LEARNER_LOG,
+    NO_CONFIG,
+    NO_DATA,
+    NO_ETCD_POD,
+    QUOTA_LOG,
+    STARTUP_LINE,
+    UNMOUNTED,
+    YESTERDAY,
+    certificate,
+    certificates,
+    data_state,
+    launch_config,
+    node,
+    observe_hosts,
+    timestamp_minutes_ago,
+    unreachable_node,
+    with_etcd_log,
+    with_expired_certificate,
+    with_slow_apply_log,
+    with_third_node,
+    with_tls_error_log,
+    without_manifest,
+)
 from fakes.observations import endpoint_of
-from fakes.statefulset import SetDocuments
-
-NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
-LAUNCH = LaunchConfig("cp", "/var/lib/etcd", peer_urls=(), client_urls=())
-EMPTY = DataState("/var/lib/etcd", exists=False)
-ROOM = DiskSpace(40 << 30, 50 << 30, 900_000, 1_000_000, "xfs")
-PKI = "/etc/kubernetes/pki/etcd"
-MEMBERS = tuple(Member(i, f"cp{i}", (f"https://10.0.0.{i}:2380",), (f"https://10.0.0.{i}:2379",)) for i in (1, 2, 3))
-INITIAL = ",".join(f"cp{i}=https://10.0.0.{i}:2380" for i in (1, 2, 3))
 
 
-def settings(number: int, **more: str) -> dict[str, str]:
-    host = f"10.0.0.{number}"
-    said = {
-        "name": f"cp{number}",
-        "data-dir": "/var/lib/etcd",
-        "initial-cluster": INITIAL,
-        "initial-advertise-peer-urls": f"https://{host}:2380",
-        "advertise-client-urls": f"https://{host}:2379",
-        "listen-client-urls": f"https://127.0.0.1:2379,https://{host}:2379",
-        "listen-peer-urls": f"https://{host}:2380",
-        "cert-file": f"{PKI}/server.crt",
-        "peer-cert-file": f"{PKI}/peer.crt",
-        "trusted-ca-file": f"{PKI}/ca.crt",
-        "peer-trusted-ca-file": f"{PKI}/ca.crt",
-    }
-    return said | {name.replace("_", "-"): value for name, value in more.items()}
-
-
-def setup(number: int, **more: str) -> LaunchConfig:
-    said = settings(number, **more)
-    return replace(LAUNCH, member_name=said["name"], settings=said)
-
-
-def certificate(number: int, flag: str, **more: Any) -> HostCertificate:
-    file = {"cert-file": "server.crt", "peer-cert-file": "peer.crt"}.get(flag, "ca.crt")
-    healthy: dict[str, Any] = {
-        "subject": "CN=etcd",
-        "not_before": NOW - timedelta(days=360),
-        "not_after": NOW + timedelta(days=300),
-        "names": frozenset({"localhost", "127.0.0.1", f"10.0.0.{number}"}),
-        "key_id": "caca" if flag.endswith("trusted-ca-file") else f"{number}",
-        "issuer_key_id": "caca",
-        "is_authority": flag.endswith("trusted-ca-file"),
-    }
-    return HostCertificate(f"{PKI}/{file}", flag, **{**healthy, **more})
-
-
-def certificates(number: int, **of_flags: dict[str, Any]) -> tuple[HostCertificate, ...]:
-    flags = ("cert-file", "peer-cert-file", "trusted-ca-file", "peer-trusted-ca-file")
-    return tuple(certificate(number, flag, **of_flags.get(flag.replace("-", "_"), {})) for flag in flags)
-
-
-def data(number: int, **more: Any) -> DataState:
-    whole = DataState("/var/lib/etcd", exists=True, has_wal=True, database_bytes=20 << 20, cluster_id=0xC1)
-    return replace(whole, member_id=number, **more)
-
-
-def paths(*, mode: int = 0o700) -> tuple[PathStatus, ...]:
-    inside = PathStatus("/var/lib/etcd/member", "directory", 0, mode=0o700)
-    return PathStatus("/var/lib/etcd", "directory", mode=mode), inside
-
-
-def api_server(etcd_servers: str = "https://127.0.0.1:2379") -> PodManifest:
-    return PodManifest("kube-apiserver.yaml", "kube-apiserver", "kube-apiserver", "", {"etcd-servers": etcd_servers})
-
-
-def pods(number: int, *more: PodManifest) -> ProbeResult[tuple[PodManifest, ...]]:
-    etcd = PodManifest("etcd.yaml", "etcd", "etcd", "registry.k8s.io/etcd:3.5.30-0", settings(number))
-    return ProbeResult((etcd, api_server(), *more))
-
-
-def node(number: int, **more: Any) -> NodeReport:
-    """A healthy node, with some evidence of its own."""
-    healthy: dict[str, Any] = {
-        "location": f"ssh 10.0.0.{number}",
-        "login": f"ssh 10.0.0.{number}",
-        "hostname": f"cp{number}",
-        "clock": ClockReading(0.2, 0.6),
-        "manifests": pods(number),
-        "manifests_dir": "/etc/kubernetes/manifests",
-        "static_pod_path": "/etc/kubernetes/manifests",
-        "etcd": setup(number),
-        "etcd_version": "3.5.30",
-        "kubelet": UnitState("kubelet.service", exists=True, active="active"),
-        "runtime_units": (UnitState("containerd.service", exists=True, active="active"),),
-        "containers": ProbeResult((ContainerStatus("etcd", "CONTAINER_RUNNING"),)),
-        "is_running": True,
-        "process_uid": 0,
-        "is_apiserver_running": True,
-        "listening": frozenset({22, 2379, 2380, 6443}),
-        "data": data(number),
-        "disk": ROOM,
-        "data_paths": paths(),
-        "certificates": certificates(number),
-        "files": (PathStatus(f"{PKI}/server.key", "regular file", mode=0o600),),
-        "log_tail": ("ready to serve client requests",),
-    }
-    return NodeReport(f"cp{number}", **{**healthy, **more})
-
-
-def seen(*nodes: NodeReport, **more: Any) -> HostsObservation:
-    said: dict[str, Any] = {"platform": "static-pod", "members": MEMBERS, **more}
-    return HostsObservation(NOW, nodes=nodes or (node(1), node(2), node(3)), **said)
-
-
-def third(platform: str = "static-pod", **evidence: Any) -> HostsObservation:
-    return seen(node(1), node(2), node(3, **evidence), platform=platform)
-
-
-def dead(number: int, code: str = "node.unreachable") -> NodeReport:
-    return NodeReport(f"cp{number}", failure=Failure(code, "no answer within 5 s", "Try it by hand: ssh cp3 true"))
-
-
-def logged(*lines: str, running: bool = False, **more: Any) -> HostsObservation:
-    return seen(node(1), node(2), node(3, log_tail=lines, is_running=running, listening=None), **more)
-
-
-def ago(minutes: float) -> str:
-    return (NOW - timedelta(minutes=minutes)).isoformat()
-
-
-def refused(minutes_ago: float, *, clock_ahead: float) -> HostsObservation:
-    """A wrong clock dates the lines, and is asked how late it is."""
-    line = f"{ago(minutes_ago - clock_ahead / 60)} stderr F x509: certificate has expired or is not yet valid"
-    return third(log_tail=(line,), clock=ClockReading(clock_ahead, 0.6))
-
-
-def busy(minutes_ago: float) -> HostsObservation:
-    lines = [f'{{"level":"warn","ts":"{ago(minutes_ago)}","msg":"apply request took too long"}}'] * 5
-    return logged(*lines, "a line without a time", running=True)
-
-
-def ended(flag: str, platform: str = "static-pod") -> HostsObservation:
-    return third(platform, certificates=(certificate(3, flag, not_after=YESTERDAY),))
-
-
-def without_manifest(verdict: QuorumVerdict | None = None, **evidence: Any) -> HostsObservation:
-    """The nodes have their data in /srv/etcd. Without a verdict, etcd was not asked."""
-    others = (node(number, etcd=replace(setup(number), data_dir="/srv/etcd")) for number in (1, 2))
-    gone = node(3, manifests=NO_ETCD_POD, etcd=None, data=None, **evidence)
-    return seen(*others, gone, quorum=Quorum(verdict, "") if verdict is not None else None)
-
-
-YESTERDAY = NOW - timedelta(days=1)
-DOWN: dict[str, Any] = {"is_running": False, "listening": frozenset({22})}
-NO_CONFIG: dict[str, Any] = {
-    **DOWN,
-    "etcd": None,
-    "data": None,
-    "unknown_reason": "etcd is started with --config-file /etc/etcd.yml, which does not exist",
-    "config_fault": ConfigFileFault("/etc/etcd.yml", "does not exist", is_missing=True),
-}
-LOGLESS = data(3, has_wal=False, damage="there is a database and no WAL")
-NO_DISK = MissingDisk("/var/lib/etcd", "/var/lib/etcd")
-UNMOUNTED: dict[str, Any] = {**DOWN, "data": None, "disk": None, "data_paths": (), "missing_disk": NO_DISK}
-NO_ETCD_POD = ProbeResult((api_server(),))
-V2_KEYS = RaftSnapshot(9, 2, RaftMembers(frozenset({1, 2, 3})), user_paths=("/skydns",))
-SIGNED_ELSEWHERE = {flag: {"issuer_key_id": "beef"} for flag in ("cert_file", "peer_cert_file")}
-TRUSTS_ANOTHER = {flag: {"key_id": "beef"} for flag in ("trusted_ca_file", "peer_trusted_ca_file")}
-QUOTA, LEARNER, STARTS = ETCD_LOGS["log.quota"], ETCD_LOGS["log.learner"], '{"msg":"starting an etcd server"}'
-
-SITUATIONS = {
-    **{code: logged(*lines) for code, lines in ETCD_LOGS.items()},
-    "log.learner": logged(*LEARNER, members=(*MEMBERS[:2], replace(MEMBERS[2], is_learner=True))),
-    "log.image": third(**DOWN, kubelet_log=('Error: ErrImagePull pod="kube-system/etcd-cp3"',)),
-    "host.unreachable": seen(node(1), node(2), dead(3)),
-    "host.denied": seen(node(1), node(2), dead(3, "node.denied")),
-    "host.incomplete": third(failure=Failure("node.unreachable", "no answer"), failed_section="containers"),
-    "pod.etcd_missing": third(manifests=NO_ETCD_POD, misplaced_manifests=("/root/etcd.yaml",)),
-    "pod.claim_unseen": third(unknown_reason="its keeper has no image", pods=SetDocuments().report()),
-    "pod.twice": third(manifests=pods(3, PodManifest("etcd.yaml.bak", "etcd", "etcd"))),
-    "pod.unreadable": third(manifests=pods(3, PodManifest("x.yaml", problem="is not YAML"))),
-    "pod.other_directory": third(static_pod_path="/srv/manifests"),
-    "etcd.forces_new_cluster": third(etcd=replace(setup(3), forces_new_cluster="/etc/etcd.env, line 4")),
-    "etcd.flags": third(etcd=setup(3, name="other"), data=EMPTY),
-    "etcd.config_file": third(**NO_CONFIG),
-    "etcd.v2_content": third(records=MemberRecords(3, raft_snapshot=V2_KEYS)),
-    "etcd.versions_differ": third(etcd_version="3.6.7"),
-    "etcd.readdressed": third(etcd=setup(3, initial_advertise_peer_urls="https://10.1.0.3:2380")),
-    "etcd.same_identity": third(etcd=setup(3, name="cp2")),
-    "host.kubelet": third(kubelet=UnitState("kubelet.service", exists=True, active="failed")),
-    "host.runtime": third(containers=ProbeResult.failed(Failure("node", "crictl did not answer in time"))),
-    "etcd.down": third(**DOWN),
-    "etcd.restarts": third(**DOWN, containers=ProbeResult((ContainerStatus("etcd", "CONTAINER_EXITED", 7),))),
-    "host.port_closed": third(listening=frozenset({2379})),
-    "host.port_taken": third(is_running=False),
-    "apiserver.down": third(is_apiserver_running=False),
-    "apiserver.etcd_servers": third(manifests=ProbeResult((api_server("https://10.9.9.9:2379"),))),
-    "data.missing": third(data=EMPTY),
-    "data.not_mounted": third(**UNMOUNTED),
-    "data.damaged": third(data=LOGLESS),
-    "data.owner": third(process_uid=1000),
-    "data.mode": third(data_paths=paths(mode=0o755)),
-    "data.several_clusters": third(data=data(3, cluster_id=0xC2)),
-    "disk.full": third(disk=replace(ROOM, free_bytes=1 << 20)),
-    "disk.inodes": third(disk=replace(ROOM, free_inodes=0)),
-    "disk.kind": third(disk=replace(ROOM, filesystem="nfs")),
-    "cert.expired": third(certificates=certificates(3, cert_file={"not_after": YESTERDAY})),
-    "cert.expiring": third(certificates=certificates(3, cert_file={"not_after": NOW + timedelta(days=5)})),
-    "cert.missing": third(files=(PathStatus(f"{PKI}/server.crt"),)),
-    "cert.key_readable": third(files=(PathStatus(f"{PKI}/server.key", "regular file", mode=0o644),)),
-    "cert.names": third(certificates=certificates(3, peer_cert_file={"names": frozenset({"10.0.0.9"})})),
-    "cert.foreign": third(certificates=certificates(3, cert_file={"issuer_key_id": "beef"})),
-    "cert.authorities_differ": third(certificates=certificates(3, **SIGNED_ELSEWHERE, **TRUSTS_ANOTHER)),
-    "member.no_node": seen(members=(*MEMBERS, Member(9, "old", ("https://10.0.0.9:2380",), ()))),
-    "node.no_member": seen(members=MEMBERS[:2]),
-    "recovery.fence": third(fences=("/etc/kubernetes/etcd-dr-r1/kube-apiserver.yaml",)),
-    "recovery.set_aside": third(data=data(3, set_aside=("/var/lib/etcd.etcd-dr-r1",))),
-    "host.clock": third(clock=ClockReading(-3.2, 0.5)),
-    "host.swap": third(has_swap=True),
-    "host.renamed": seen(node(1), node(2), replace(node(3, hostname="rack7"), name="third")),
-    "backup.store": seen(snapshots=SnapshotFacts("s3://b", failure=Failure("store.denied", "no"))),
-    "backup.none": seen(snapshots=SnapshotFacts("s3://b")),
-    "backup.old": seen(snapshots=SnapshotFacts("s3://b", catalog_of(snapshot(NOW - timedelta(days=3))))),
-}
-
-
-def codes(observation: HostsObservation) -> list[str]:
+def reported_codes(observation: HostsObservation) -> list[str]:
     return [finding.code for finding in evaluate(observation)]
 
 
-def found(observation: HostsObservation, code: str) -> Finding:
-    assert code in codes(observation)
-    return next(finding for finding in evaluate(observation) if finding.code == code)
+def finding_for(observation: HostsObservation, code: str) -> Finding:
+    return first_finding(evaluate(observation), code)
 
 
-def test_every_code_has_its_situation() -> None:
-    """A rule that nothing triggers is no rule. Those on the store are a health round's (test_cluster_rules.py)."""
-    assert set(SITUATIONS) == finding_codes(HostsObservation).keys() - finding_codes(ClusterCheck).keys()
+def test_every_host_code_has_an_example() -> None:
+    """Codes that the health check also reports are covered by test_every_code_is_tested.py."""
+    assert set(HOST_EXAMPLES) == finding_codes(HostsObservation).keys() - finding_codes(ClusterCheck).keys()
 
 
-@pytest.mark.parametrize("code", SITUATIONS)
-def test_situation_is_found_with_a_summary_and_a_next_step(code: str) -> None:
-    finding = found(SITUATIONS[code], code)
+@pytest.mark.parametrize("code", HOST_EXAMPLES)
+def test_example_produces_its_finding_with_a_summary_and_a_hint(code: str) -> None:
+    finding = finding_for(HOST_EXAMPLES[code], code)
 
     assert finding.summary
     assert len(finding.next_step) > 20
@@ -281,213 +81,299 @@ def test_situation_is_found_with_a_summary_and_a_next_step(code: str) -> None:
     assert finding.severity in finding_codes(HostsObservation)[code].severities
 
 
-IMAGE = 'E0820 11:59:00.1 9 pod_workers.go:1301] "Error syncing pod" err="ErrImagePull" pod="kube-system/etcd-cp3"'
-NO_IMAGE, PULLED = f"{ago(1)} {IMAGE}", f'{ago(0.5)} I0820 11:59:30.1 9 x.go:1] "Created container etcd"'
-FENCED = third(manifests=NO_ETCD_POD, fences=("/etc/kubernetes/etcd-dr-r1/etcd.yaml",))
-MOVED = third(**DOWN, data=replace(EMPTY, set_aside=("/srv/member", "/var/lib/etcd.etcd-dr-r1")))
-CONFIGURED = setup(3, config_file="/etc/etcd.yml")
-TWO_WITHOUT_CONFIG = seen(
-    node(1, etcd=setup(1, config_file="/etc/etcd.yml")), node(2, **NO_CONFIG), node(3, **NO_CONFIG)
+PULL_ERROR = 'E0820 11:59:00.1 9 pod_workers.go:1301] "Error syncing pod" err="ErrImagePull" pod="kube-system/etcd-cp3"'
+RECENT_PULL_ERROR = f"{timestamp_minutes_ago(1)} {PULL_ERROR}"
+CONTAINER_CREATED = f'{timestamp_minutes_ago(0.5)} I0820 11:59:30.1 9 x.go:1] "Created container etcd"'
+FENCED = with_third_node(manifests=NO_ETCD_POD, fences=("/etc/kubernetes/etcd-dr-r1/etcd.yaml",))
+DATA_MOVED = with_third_node(
+    **ETCD_STOPPED, data=replace(NO_DATA, set_aside=("/srv/member", "/var/lib/etcd.etcd-dr-r1"))
 )
-LOOPS = ProbeResult((ContainerStatus("etcd", "CONTAINER_RUNNING", 7),))
+WITH_CONFIG_FILE = launch_config(3, config_file="/etc/etcd.yml")
+TWO_WITHOUT_CONFIG = observe_hosts(
+    node(1, etcd=launch_config(1, config_file="/etc/etcd.yml")), node(2, **NO_CONFIG), node(3, **NO_CONFIG)
+)
+RESTARTED_CONTAINER = ProbeResult((ContainerStatus("etcd", "CONTAINER_RUNNING", 7),))
 UNIT = UnitState("etcd.service", exists=True, active="active")
-RESTARTS: dict[str, Any] = {"unit": replace(UNIT, active="activating", restarts=9), "containers": ProbeResult()}
+RESTARTING_UNIT: dict[str, Any] = {"unit": replace(UNIT, active="activating", restarts=9), "containers": ProbeResult()}
 
 
 @pytest.mark.parametrize(
-    ("observation", "expected"),
+    ("observation", "expected_codes"),
     [
-        pytest.param(seen(), "", id="healthy nodes"),
-        pytest.param(third(hostname="rack7"), "", id="a node may be called by its member's name"),
+        pytest.param(observe_hosts(), [], id="healthy nodes"),
+        pytest.param(with_third_node(hostname="rack7"), [], id="node named after its member"),
         pytest.param(
-            third(etcd=setup(3, initial_cluster="cp3=https://a:1")),
-            "",
-            id="etcd passes over the initial cluster once it has data",
+            with_third_node(etcd=launch_config(3, initial_cluster="cp3=https://a:1")),
+            [],
+            id="initial cluster is ignored if data exists",
         ),
-        pytest.param(third(etcd=CONFIGURED), "", id="a config file alone is no fault"),
+        pytest.param(with_third_node(etcd=WITH_CONFIG_FILE), [], id="valid config file"),
         pytest.param(
-            TWO_WITHOUT_CONFIG, "etcd.config_file etcd.down", id="nothing follows from a config file that is gone"
-        ),
-        pytest.param(
-            third(**UNMOUNTED), "data.not_mounted etcd.down", id="a disk that is not mounted is no data that is gone"
-        ),
-        pytest.param(MOVED, "data.missing etcd.down", id="nothing beside missing data is offered for deletion"),
-        pytest.param(FENCED, "recovery.fence", id="a manifest that a recovery moved is no missing one"),
-        pytest.param(
-            seen(node(1), node(2), dead(3)), "host.unreachable", id="the member of a silent node may well run on it"
-        ),
-        pytest.param(third(clock=ClockReading(-3.0, 3.5)), "", id="a slow login is no difference of clocks"),
-        pytest.param(third(clock=ClockReading(-2.2, 0.5)), "", id="nor are whole seconds"),
-        pytest.param(busy(14), "log.slow_disk", id="a busy minute is told for a quarter of an hour"),
-        pytest.param(busy(16), "", id="and no longer"),
-        pytest.param(
-            refused(2, clock_ahead=-3000),
-            "host.clock log.certificate_expired",
-            id="a cause that is still said, by a clock that is behind",
-        ),
-        pytest.param(refused(2, clock_ahead=0), "log.certificate_expired", id="by one that is right"),
-        pytest.param(refused(2, clock_ahead=3000), "host.clock log.certificate_expired", id="by one that is ahead"),
-        pytest.param(
-            refused(8, clock_ahead=-3000), "host.clock", id="one that is not said again, by a clock that is behind"
-        ),
-        pytest.param(refused(8, clock_ahead=0), "", id="not said again by one that is right"),
-        pytest.param(refused(8, clock_ahead=3000), "host.clock", id="not said again by one that is ahead"),
-        pytest.param(logged(*QUOTA, running=True), "log.quota", id="an alarm in the log"),
-        pytest.param(
-            logged(*QUOTA, running=True, alarms=(Alarm(3, "NOSPACE"),)), "log.quota", id="which the members confirm"
-        ),
-        pytest.param(logged(*QUOTA, running=True, alarms=()), "", id="from 3.6 on none logs that it was disarmed"),
-        pytest.param(logged(*LEARNER, running=True, members=()), "log.learner", id="a learner in the log"),
-        pytest.param(logged(*LEARNER, running=True), "", id="which may not log that it was promoted"),
-        pytest.param(third(**DOWN, kubelet_log=(NO_IMAGE,)), "etcd.down log.image", id="an image that is missing"),
-        pytest.param(third(**DOWN, kubelet_log=(NO_IMAGE, PULLED)), "etcd.down", id="one that was pulled since"),
-        pytest.param(
-            third(**DOWN, kubelet_log=(f"{ago(121)} {IMAGE}",)), "etcd.down", id="one that was missed hours ago"
+            TWO_WITHOUT_CONFIG, ["etcd.config_file", "etcd.down"], id="missing config file causes no further findings"
         ),
         pytest.param(
-            third(log_tail=(*ETCD_LOGS["log.wal_damaged"], STARTS), containers=LOOPS),
-            "log.wal_damaged",
-            id="a look falls into the second in which a crash loop runs",
+            with_third_node(**UNMOUNTED), ["data.not_mounted", "etcd.down"], id="unmounted disk is not missing data"
+        ),
+        pytest.param(DATA_MOVED, ["data.missing", "etcd.down"], id="no cleanup is suggested if data is missing"),
+        pytest.param(FENCED, ["recovery.fence"], id="manifest moved by a recovery is not missing"),
+        pytest.param(
+            observe_hosts(node(1), node(2), unreachable_node(3)),
+            ["host.unreachable"],
+            id="member may run on an unreachable node",
+        ),
+        pytest.param(with_third_node(clock=ClockReading(-3.0, 3.5)), [], id="slow login is not clock skew"),
+        pytest.param(with_third_node(clock=ClockReading(-2.2, 0.5)), [], id="rounding to seconds is not clock skew"),
+        pytest.param(with_slow_apply_log(14), ["log.slow_disk"], id="slow writes 14 minutes ago"),
+        pytest.param(with_slow_apply_log(16), [], id="slow writes 16 minutes ago"),
+        pytest.param(
+            with_tls_error_log(2, clock_ahead=-3000),
+            ["host.clock", "log.certificate_expired"],
+            id="recent error, clock behind",
         ),
         pytest.param(
-            third("systemd", **DOWN, **RESTARTS, manifests=ProbeResult(), kubelet=None),
-            "etcd.restarts",
-            id="a unit that systemd restarts",
+            with_tls_error_log(2, clock_ahead=0), ["log.certificate_expired"], id="recent error, clock correct"
+        ),
+        pytest.param(
+            with_tls_error_log(2, clock_ahead=3000),
+            ["host.clock", "log.certificate_expired"],
+            id="recent error, clock ahead",
+        ),
+        pytest.param(with_tls_error_log(8, clock_ahead=-3000), ["host.clock"], id="old error, clock behind"),
+        pytest.param(with_tls_error_log(8, clock_ahead=0), [], id="old error, clock correct"),
+        pytest.param(with_tls_error_log(8, clock_ahead=3000), ["host.clock"], id="old error, clock ahead"),
+        pytest.param(with_etcd_log(*QUOTA_LOG, running=True), ["log.quota"], id="logged alarm"),
+        pytest.param(
+            with_etcd_log(*QUOTA_LOG, running=True, alarms=(Alarm(3, "NOSPACE"),)),
+            ["log.quota"],
+            id="logged alarm that members confirm",
+        ),
+        pytest.param(
+            with_etcd_log(*QUOTA_LOG, running=True, alarms=()), [], id="disarmed alarm, which etcd 3.6 does not log"
+        ),
+        pytest.param(with_etcd_log(*LEARNER_LOG, running=True, members=()), ["log.learner"], id="logged learner"),
+        pytest.param(with_etcd_log(*LEARNER_LOG, running=True), [], id="learner promoted without a log line"),
+        pytest.param(
+            with_third_node(**ETCD_STOPPED, kubelet_log=(RECENT_PULL_ERROR,)),
+            ["etcd.down", "log.image"],
+            id="image pull error",
+        ),
+        pytest.param(
+            with_third_node(**ETCD_STOPPED, kubelet_log=(RECENT_PULL_ERROR, CONTAINER_CREATED)),
+            ["etcd.down"],
+            id="image pulled after an error",
+        ),
+        pytest.param(
+            with_third_node(**ETCD_STOPPED, kubelet_log=(f"{timestamp_minutes_ago(121)} {PULL_ERROR}",)),
+            ["etcd.down"],
+            id="image pull error two hours ago",
+        ),
+        pytest.param(
+            with_third_node(log_tail=(*ETCD_LOGS["log.wal_damaged"], STARTUP_LINE), containers=RESTARTED_CONTAINER),
+            ["log.wal_damaged"],
+            id="container briefly running in a crash loop",
+        ),
+        pytest.param(
+            with_third_node("systemd", **ETCD_STOPPED, **RESTARTING_UNIT, manifests=ProbeResult(), kubelet=None),
+            ["etcd.restarts"],
+            id="systemd restart loop",
         ),
     ],
 )
-def test_these_are_found_and_nothing_else(observation: HostsObservation, expected: str) -> None:
-    assert set(codes(observation)) == set(expected.split())
+def test_reports_exactly_the_expected_codes(observation: HostsObservation, expected_codes: list[str]) -> None:
+    assert set(reported_codes(observation)) == set(expected_codes)
 
 
-NO_YAML = ConfigFileFault("/etc/etcd.yml", "is not YAML at line 2: found a tab", line=2)
-LOST, GONE, KEEP = QuorumVerdict.LOST_MAY_RETURN, "pod.etcd_missing", "^Do not stop or restart etcd"
-BY_SUDO = third(**DOWN, needs_sudo=True, login="ssh admin@10.0.0.3")
-HELD_OPEN = third(data=replace(EMPTY, has_deleted_open_files=True))
-BEGAN_ANEW, UNIT_BEGAN_ANEW = third(**UNMOUNTED | {"is_running": True}), third("systemd", **UNMOUNTED, unit=UNIT)
+INVALID_YAML = ConfigFileFault("/etc/etcd.yml", "is not YAML at line 2: found a tab", line=2)
 
 
-@pytest.mark.parametrize(
-    ("observation", "code", "says", "never"),
-    [
-        pytest.param(BY_SUDO, "etcd.down", "ssh admin@10.0.0.3 'sudo sh -c ", "", id="commands reach the node as root"),
-        pytest.param(
-            ended("cert-file"),
-            "cert.expired",
-            "'kubeadm certs renew etcd-server'",
-            "crictl stop",
-            id="etcd takes up a new certificate",
-        ),
-        pytest.param(
-            ended("peer-cert-file"),
-            "cert.expired",
-            "'kubeadm certs renew etcd-peer'",
-            "crictl stop",
-            id="for its peers, too",
-        ),
-        pytest.param(
-            ended("etcd-certfile"),
-            "cert.expired",
-            "renew apiserver-etcd-client'.*crictl stop",
-            "",
-            id="kube-apiserver does not",
-        ),
-        pytest.param(
-            ended("etcd-certfile", "systemd"),
-            "cert.expired",
-            "systemctl restart kube-apiserver",
-            "kubeadm|crictl",
-            id="a unit is told nothing of kubeadm",
-        ),
-        pytest.param(
-            TWO_WITHOUT_CONFIG, "etcd.config_file", "ssh 10.0.0.2 'ls -la /etc'", "", id="a config file is looked for"
-        ),
-        pytest.param(
-            TWO_WITHOUT_CONFIG,
-            "etcd.config_file",
-            "ssh 10.0.0.1 'cat /etc/etcd.yml'",
-            "",
-            id="and another node has one",
-        ),
-        pytest.param(
-            third(**NO_CONFIG | {"config_fault": NO_YAML}),
-            "etcd.config_file",
-            "sed -n 1,4p /etc/etcd.yml",
-            "",
-            id="a wrong line is shown",
-        ),
-        pytest.param(
-            SITUATIONS[GONE],
-            GONE,
-            "mv /root/etcd.yaml /etc/kubernetes/manifests/etcd.yaml",
-            "",
-            id="a moved manifest goes back",
-        ),
-        pytest.param(SITUATIONS[GONE], GONE, "do not start etcd on this node", "", id="but not where the data is gone"),
-        pytest.param(
-            without_manifest(misplaced_manifests=("/root/etcd.yaml",)),
-            GONE,
-            "grep data-dir= /root/etcd.yaml",
-            "",
-            id="its data is where it says",
-        ),
-        pytest.param(without_manifest(), GONE, "ls /srv/etcd/member", "", id="or where other nodes have theirs"),
-        pytest.param(
-            without_manifest(QuorumVerdict.HELD),
-            GONE,
-            "member remove 3.*kubeadm join ... --control-plane",
-            "recover assess",
-            id="the old member leaves before its node joins",
-        ),
-        pytest.param(
-            without_manifest(LOST),
-            GONE,
-            "etcd-dr recover assess",
-            "member remove",
-            id="nothing is removed without a quorum",
-        ),
-        pytest.param(FENCED, "recovery.fence", "recover resume r1", "", id="a fence names its recovery"),
-        pytest.param(
-            HELD_OPEN,
-            "data.missing",
-            f"{KEEP}.*snapshot save --endpoint https://10.0.0.3:2379",
-            "",
-            id="open files may be the last copy",
-        ),
-        pytest.param(third(data=LOGLESS), "data.damaged", KEEP, "", id="without its log etcd would stay down"),
-        pytest.param(third(data=LOGLESS, **DOWN), "data.damaged", "", "Do not stop", id="unless it is down"),
-        pytest.param(
-            third(**UNMOUNTED),
-            "data.not_mounted",
-            "ssh 10.0.0.3 'mount /var/lib/etcd'",
-            "recover plan",
-            id="a disk is mounted, not replaced",
-        ),
-        pytest.param(
-            BEGAN_ANEW, "data.not_mounted", "&& timeout 60 crictl stop", "", id="etcd below the mount point starts anew"
-        ),
-        pytest.param(
-            UNIT_BEGAN_ANEW, "data.not_mounted", "&& systemctl restart --no-block etcd.service", "", id="as a unit, too"
-        ),
-    ],
-)
-def test_next_step_matches_one_pattern_and_not_the_other(
-    observation: HostsObservation, code: str, says: str, never: str
-) -> None:
-    next_step = found(observation, code).next_step
+def test_commands_use_sudo_if_required() -> None:
+    observation = with_third_node(**ETCD_STOPPED, needs_sudo=True, login="ssh admin@10.0.0.3")
 
-    assert re.search(says, next_step, re.DOTALL)
-    assert not (never and re.search(never, next_step))
+    next_step = finding_for(observation, "etcd.down").next_step
+
+    assert "ssh admin@10.0.0.3 'sudo sh -c " in next_step
+
+
+def test_etcd_reloads_a_renewed_server_certificate() -> None:
+    observation = with_expired_certificate("cert-file")
+
+    next_step = finding_for(observation, "cert.expired").next_step
+
+    assert "'kubeadm certs renew etcd-server'" in next_step
+    assert "crictl stop" not in next_step
+
+
+def test_etcd_reloads_a_renewed_peer_certificate() -> None:
+    observation = with_expired_certificate("peer-cert-file")
+
+    next_step = finding_for(observation, "cert.expired").next_step
+
+    assert "'kubeadm certs renew etcd-peer'" in next_step
+    assert "crictl stop" not in next_step
+
+
+def test_kube_apiserver_is_restarted_after_a_renewal() -> None:
+    observation = with_expired_certificate("etcd-certfile")
+
+    next_step = finding_for(observation, "cert.expired").next_step
+
+    assert re.search(r"renew apiserver-etcd-client'.*crictl stop", next_step, re.DOTALL)
+
+
+def test_systemd_hint_does_not_mention_kubeadm() -> None:
+    observation = with_expired_certificate("etcd-certfile", "systemd")
+
+    next_step = finding_for(observation, "cert.expired").next_step
+
+    assert "systemctl restart kube-apiserver" in next_step
+    assert "kubeadm" not in next_step
+    assert "crictl" not in next_step
+
+
+def test_missing_config_hint_lists_the_directory() -> None:
+    observation = TWO_WITHOUT_CONFIG
+
+    next_step = finding_for(observation, "etcd.config_file").next_step
+
+    assert "ssh 10.0.0.2 'ls -la /etc'" in next_step
+
+
+def test_missing_config_hint_reads_the_file_on_another_node() -> None:
+    observation = TWO_WITHOUT_CONFIG
+
+    next_step = finding_for(observation, "etcd.config_file").next_step
+
+    assert "ssh 10.0.0.1 'cat /etc/etcd.yml'" in next_step
+
+
+def test_invalid_config_hint_shows_the_line() -> None:
+    observation = with_third_node(**NO_CONFIG | {"config_fault": INVALID_YAML})
+
+    next_step = finding_for(observation, "etcd.config_file").next_step
+
+    assert "sed -n 1,4p /etc/etcd.yml" in next_step
+
+
+def test_misplaced_manifest_is_moved_back() -> None:
+    observation = HOST_EXAMPLES["pod.etcd_missing"]
+
+    next_step = finding_for(observation, "pod.etcd_missing").next_step
+
+    assert "mv /root/etcd.yaml /etc/kubernetes/manifests/etcd.yaml" in next_step
+
+
+def test_manifest_hint_warns_against_starting_without_data() -> None:
+    observation = HOST_EXAMPLES["pod.etcd_missing"]
+
+    next_step = finding_for(observation, "pod.etcd_missing").next_step
+
+    assert "do not start etcd on this node" in next_step
+
+
+def test_data_directory_is_read_from_the_misplaced_manifest() -> None:
+    observation = without_manifest(misplaced_manifests=("/root/etcd.yaml",))
+
+    next_step = finding_for(observation, "pod.etcd_missing").next_step
+
+    assert "grep data-dir= /root/etcd.yaml" in next_step
+
+
+def test_data_directory_is_inferred_from_other_nodes() -> None:
+    observation = without_manifest()
+
+    next_step = finding_for(observation, "pod.etcd_missing").next_step
+
+    assert "ls /srv/etcd/member" in next_step
+
+
+def test_old_member_is_removed_before_its_node_rejoins() -> None:
+    observation = without_manifest(QuorumVerdict.HELD)
+
+    next_step = finding_for(observation, "pod.etcd_missing").next_step
+
+    assert re.search(r"member remove 3.*kubeadm join ... --control-plane", next_step, re.DOTALL)
+    assert "recover assess" not in next_step
+
+
+def test_no_member_is_removed_without_quorum() -> None:
+    observation = without_manifest(QuorumVerdict.LOST_MAY_RETURN)
+
+    next_step = finding_for(observation, "pod.etcd_missing").next_step
+
+    assert "etcd-dr recover assess" in next_step
+    assert "member remove" not in next_step
+
+
+def test_fence_hint_resumes_its_recovery() -> None:
+    observation = FENCED
+
+    next_step = finding_for(observation, "recovery.fence").next_step
+
+    assert "recover resume r1" in next_step
+
+
+def test_deleted_open_files_are_saved_while_etcd_still_runs() -> None:
+    observation = with_third_node(data=replace(NO_DATA, has_deleted_open_files=True))
+
+    next_step = finding_for(observation, "data.missing").next_step
+
+    assert re.search(
+        r"^Do not stop or restart etcd.*snapshot save --endpoint https://10.0.0.3:2379", next_step, re.DOTALL
+    )
+
+
+def test_running_etcd_without_a_wal_must_not_be_stopped() -> None:
+    observation = with_third_node(data=DATA_WITHOUT_WAL)
+
+    next_step = finding_for(observation, "data.damaged").next_step
+
+    assert next_step.startswith("Do not stop or restart etcd")
+
+
+def test_stopped_etcd_without_a_wal_gets_no_warning_against_stopping() -> None:
+    observation = with_third_node(data=DATA_WITHOUT_WAL, **ETCD_STOPPED)
+
+    next_step = finding_for(observation, "data.damaged").next_step
+
+    assert "Do not stop" not in next_step
+
+
+def test_unmounted_disk_is_mounted_instead_of_replaced() -> None:
+    observation = with_third_node(**UNMOUNTED)
+
+    next_step = finding_for(observation, "data.not_mounted").next_step
+
+    assert "ssh 10.0.0.3 'mount /var/lib/etcd'" in next_step
+    assert "recover plan" not in next_step
+
+
+def test_container_is_restarted_after_mounting_the_disk() -> None:
+    observation = with_third_node(**UNMOUNTED | {"is_running": True})
+
+    next_step = finding_for(observation, "data.not_mounted").next_step
+
+    assert "&& timeout 60 crictl stop" in next_step
+
+
+def test_systemd_unit_is_restarted_after_mounting_the_disk() -> None:
+    observation = with_third_node("systemd", **UNMOUNTED, unit=UNIT)
+
+    next_step = finding_for(observation, "data.not_mounted").next_step
+
+    assert "&& systemctl restart --no-block etcd.service" in next_step
 
 
 @pytest.mark.parametrize("verdict", [None, *QuorumVerdict])
-def test_missing_manifest_is_brought_back_where_the_data_is(verdict: QuorumVerdict | None) -> None:
-    """From the companions, or from another node. What kubeadm would write there begins a second cluster."""
-    said = found(without_manifest(verdict), GONE).next_step
+def test_missing_manifest_hint_recovers_the_original_manifest(verdict: QuorumVerdict | None) -> None:
+    """The manifest comes from the companion files or another node.
 
-    assert "--companions ./companions" in said
-    assert "ssh 10.0.0.1 'cat /etc/kubernetes/manifests/etcd.yaml'" in said
-    assert "init phase etcd" not in said + finding_codes()[GONE].remedy
+    A new one from kubeadm would start a second cluster.
+    """
+    next_step = finding_for(without_manifest(verdict), "pod.etcd_missing").next_step
+
+    assert "--companions ./companions" in next_step
+    assert "ssh 10.0.0.1 'cat /etc/kubernetes/manifests/etcd.yaml'" in next_step
+    assert "init phase etcd" not in next_step + finding_codes()["pod.etcd_missing"].remedy
 
 
 @pytest.mark.parametrize(
@@ -498,111 +384,135 @@ def test_missing_manifest_is_brought_back_where_the_data_is(verdict: QuorumVerdi
     ],
 )
 def test_force_flag_hint_searches_the_file_only_if_it_is_known(place: str, path: str, command: str) -> None:
-    observation = third(etcd=replace(setup(3), forces_new_cluster=place, force_flag_file=path))
+    observation = with_third_node(etcd=replace(launch_config(3), forces_new_cluster=place, force_flag_file=path))
 
-    finding = found(observation, "etcd.forces_new_cluster")
+    finding = finding_for(observation, "etcd.forces_new_cluster")
 
     assert command in finding.next_step
     assert place not in finding.next_step
     assert finding.evidence == {"place": place}
 
 
-def test_summary_names_what_was_seen() -> None:
-    """kubeadm's apiserver-etcd-client ends with the others, and etcd is healthy all the while."""
-    path, ignored = "/etc/kubernetes/pki/apiserver-etcd-client.crt", "--quota-backend-bytes=9 (in force: 8)"
+def test_summary_includes_the_affected_path_or_flag() -> None:
+    """kubeadm's apiserver-etcd-client certificate expires with the others, even while etcd stays healthy."""
+    path = "/etc/kubernetes/pki/apiserver-etcd-client.crt"
+    ignored = "--quota-backend-bytes=9 (in force: 8)"
     client = replace(certificate(3, "etcd-certfile", not_after=YESTERDAY, issuer_key_id="beef"), path=path)
-    with_client = third(certificates=(*certificates(3), client))
+    with_client = with_third_node(certificates=(*certificates(3), client))
 
-    assert path in found(with_client, "cert.expired").summary
-    assert path in found(with_client, "cert.foreign").summary
-    assert ignored in found(third(etcd=replace(CONFIGURED, ignored=(ignored,))), "etcd.flags").summary
-    assert "member data was found in /srv/member" in found(MOVED, "data.missing").summary
+    assert path in finding_for(with_client, "cert.expired").summary
+    assert path in finding_for(with_client, "cert.foreign").summary
+    assert (
+        ignored
+        in finding_for(with_third_node(etcd=replace(WITH_CONFIG_FILE, ignored=(ignored,))), "etcd.flags").summary
+    )
+    assert "member data was found in /srv/member" in finding_for(DATA_MOVED, "data.missing").summary
 
 
 @pytest.mark.parametrize(
     ("other_data", "has_other_copy"),
     [
-        pytest.param(EMPTY, False, id="other nodes are empty"),
+        pytest.param(NO_DATA, False, id="other nodes are empty"),
         pytest.param(None, False, id="data of other nodes is unknown"),
-        pytest.param(data(1, is_unused=True), False, id="other nodes are newly initialized"),
-        pytest.param(data(1), True, id="another node has data"),
+        pytest.param(data_state(1, is_unused=True), False, id="other nodes are newly initialized"),
+        pytest.param(data_state(1), True, id="another node has data"),
     ],
 )
 def test_newly_initialized_files_do_not_count_as_data_on_another_node(
     other_data: DataState | None, has_other_copy: bool
 ) -> None:
-    observation = seen(
-        node(1, data=other_data, **DOWN),
-        node(2, data=EMPTY, **DOWN),
-        node(3, data=data(3, is_unused=True), **DOWN),
+    observation = observe_hosts(
+        node(1, data=other_data, **ETCD_STOPPED),
+        node(2, data=NO_DATA, **ETCD_STOPPED),
+        node(3, data=data_state(3, is_unused=True), **ETCD_STOPPED),
     )
 
-    [finding] = [each for each in evaluate(observation) if (each.code, each.member) == ("data.missing", "cp3")]
+    [finding] = [
+        candidate
+        for candidate in evaluate(observation)
+        if (candidate.code, candidate.member) == ("data.missing", "cp3")
+    ]
 
     assert "contains only newly initialized files" in finding.summary
     assert ("other node still has data" in finding.next_step) is has_other_copy
     assert ("plan a restore from a snapshot" in finding.next_step) is not has_other_copy
 
 
-def test_nothing_known_is_no_healthy_cluster() -> None:
-    assert {each.severity for each in evaluate(seen(dead(1), dead(2), dead(3), members=()))} == {Severity.CRITICAL}
+def test_findings_are_critical_if_all_nodes_are_unreachable() -> None:
+    assert {
+        finding.severity
+        for finding in evaluate(
+            observe_hosts(unreachable_node(1), unreachable_node(2), unreachable_node(3), members=())
+        )
+    } == {Severity.CRITICAL}
 
 
 @pytest.mark.parametrize("cause", CAUSES, ids=lambda cause: cause.name)
-def test_what_a_running_member_said_before_its_last_start_is_over(cause: LogCause) -> None:
-    assert codes(logged(*ETCD_LOGS[cause.name], STARTS, "ready to serve client requests", running=True)) == []
+def test_log_lines_before_the_last_start_of_a_running_member_are_ignored(cause: LogCause) -> None:
+    assert (
+        reported_codes(
+            with_etcd_log(*ETCD_LOGS[cause.name], STARTUP_LINE, "ready to serve client requests", running=True)
+        )
+        == []
+    )
 
 
-def test_open_downgrade_is_read_from_the_nodes_where_members_do_not_tell_it() -> None:
-    """It is said once, and of 3.6 the members say it themselves."""
+def test_open_downgrade_is_read_from_the_nodes_before_etcd_3_6() -> None:
+    """From 3.6 on, the members report the downgrade themselves. It must not be reported twice."""
     versions = StoredVersions(cluster="3.5.0", downgrade_to="3.4.0")
-    bent = third(records=MemberRecords(3, DatabasePeek(1000, 2000, 5, versions=versions)))
-    newer = replace(bent, nodes=tuple(replace(each, etcd_version="3.6.7") for each in bent.nodes))
-    told = Finding("etcd.downgrade_open", Severity.CRITICAL, "open", "End it.")
+    observation = with_third_node(records=MemberRecords(3, DatabasePeek(1000, 2000, 5, versions=versions)))
+    newer = replace(observation, nodes=tuple(replace(report, etcd_version="3.6.7") for report in observation.nodes))
+    health_finding = Finding("etcd.downgrade_open", Severity.CRITICAL, "open", "End it.")
 
-    assert found(bent, "etcd.downgrade_open").severity is Severity.CRITICAL
-    assert "etcd.downgrade_open" not in codes(newer)
-    assert codes(replace(bent, health=(told,))).count("etcd.downgrade_open") == 1
+    assert finding_for(observation, "etcd.downgrade_open").severity is Severity.CRITICAL
+    assert "etcd.downgrade_open" not in reported_codes(newer)
+    assert reported_codes(replace(observation, health=(health_finding,))).count("etcd.downgrade_open") == 1
 
 
-def test_nodes_tell_where_etcd_serves_the_pages_that_health_did_not_find() -> None:
-    """With a command for each, as they often answer on the node only."""
-    unread = Finding("metrics.unread", Severity.INFO, "disks were not looked at", "Look from the member's own machine.")
-    told = setup(3, **{"listen-metrics-urls": "http://127.0.0.1:2381,http://10.0.0.3:2381"})
+def test_unread_metrics_hint_uses_the_metrics_url_of_the_node() -> None:
+    """The metrics URL is often reachable only from the node itself."""
+    unread = Finding("metrics.unread", Severity.INFO, "disks were not checked", "Run the check on the member's host.")
+    config = launch_config(3, **{"listen-metrics-urls": "http://127.0.0.1:2381,http://10.0.0.3:2381"})
 
-    [finding] = evaluate(replace(third(etcd=told), health=(unread,)))
+    [finding] = evaluate(replace(with_third_node(etcd=config), health=(unread,)))
 
     assert "curl -s http://127.0.0.1:2381/metrics" in finding.next_step
-    assert evaluate(replace(seen(), health=(unread,))) == (unread,)
+    assert evaluate(replace(observe_hosts(), health=(unread,))) == (unread,)
 
 
-def test_worst_comes_first_and_health_is_behind_the_nodes() -> None:
-    """A cause on a node is read before what follows from it."""
-    health = Finding("quorum.lost", Severity.CRITICAL, "no quorum", "Bring members back.")
+def test_findings_are_sorted_by_severity_with_node_findings_first() -> None:
+    """The user should read a cause on a node before its effect on the cluster."""
+    health = Finding("quorum.lost", Severity.CRITICAL, "no quorum", "Restart the members.")
 
-    bent = third(has_swap=True, fences=("/etc/kubernetes/etcd-dr-r1/etcd.yaml",))
-    findings = evaluate(replace(bent, health=(health,)))
+    observation = with_third_node(has_swap=True, fences=("/etc/kubernetes/etcd-dr-r1/etcd.yaml",))
+    findings = evaluate(replace(observation, health=(health,)))
 
-    assert [f.code for f in findings] == ["recovery.fence", "quorum.lost", "host.swap"]
+    assert [finding.code for finding in findings] == ["recovery.fence", "quorum.lost", "host.swap"]
 
 
 @pytest.mark.parametrize("code", ["etcd.unreachable", "etcd.timeout", "etcd.tls", "etcd.denied"])
-def test_log_is_read_of_members_that_do_not_answer_and_of_none_that_refuses_our_login(code: str) -> None:
-    read = unreachable_members(judged(f"silence m2 code={code}"))
+def test_logs_are_read_for_unreachable_members_unless_access_was_denied(code: str) -> None:
+    health = HealthCheckBuilder()
+    health.make_unreachable("m2", error_code=code)
 
-    assert list(read) == ([] if code == "etcd.denied" else [endpoint_of("m2")])
+    endpoints = unreachable_members(health.report())
+
+    assert list(endpoints) == ([] if code == "etcd.denied" else [endpoint_of("m2")])
 
 
 @pytest.mark.parametrize(
     ("cause", "reason"),
     [("log.flag_unknown", "; the etcd log shows that a flag is invalid"), ("log.slow_disk", "")],
 )
-def test_only_what_ends_a_member_is_the_reason_of_its_silence(cause: str, reason: str) -> None:
-    report = judged("silence m2")
+def test_only_a_fatal_log_cause_explains_an_unreachable_member(cause: str, reason: str) -> None:
+    health = HealthCheckBuilder()
+    health.make_unreachable("m2")
+    report = health.report()
     etcd = replace(LAUNCH, member_name="m2", settings={"name": "m2", "advertise-client-urls": endpoint_of("m2")})
     stopped = NodeReport("node-2", etcd=etcd, log_tail=ETCD_LOGS[cause] * 2, is_running=False)
 
-    told = with_log_causes(report, HostsObservation(report.taken_at, platform="systemd", nodes=(stopped,)))
+    explained = with_log_causes(report, HostsObservation(report.taken_at, platform="systemd", nodes=(stopped,)))
 
-    [before], [after] = report.by_code("member.unreachable"), told.by_code("member.unreachable")
+    [before] = report.by_code("member.unreachable")
+    [after] = explained.by_code("member.unreachable")
     assert after.summary == before.summary + reason

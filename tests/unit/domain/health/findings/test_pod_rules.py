@@ -1,119 +1,332 @@
-"""What `health` and the doctor find on a StatefulSet. Columns: orders for `Set`, the findings, and words of the first."""
+"""The findings that `health` and `doctor` report for etcd in a StatefulSet."""
 
 from __future__ import annotations
 
 import re
 from dataclasses import replace
-from typing import Any
 
+import pytest
+
+from builders.findings import assert_finding, outlines
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes
+from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.errors import ApiDenied
 from etcd_dr.workflows.health.observe_pods import PodsObserver
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING, FakeClock
-from fakes.health_round import told
+from fakes.host_observations import HOST_EXAMPLES
 from fakes.observations import healthy
 from fakes.statefulset import SetDocuments
-from rows import bend, rows
-from scenarios.documented_json import undocumented_evidence
-from unit.domain.health.findings.test_host_rules import SITUATIONS as ON_HOSTS
 
 
-class Set(SetDocuments):
-    def put(self, path: str, value: Any) -> None:
-        first, *steps, last = path.split(".")
-        found = getattr(self, first)
-        for step in steps:
-            found = found.setdefault(step, {})
-        found[last] = value
-
-    def lose(self, *pods: str) -> None:
-        for pod in pods:
-            self.make_claim(pod, f"new-{pod}", days=0.1)
-        self.volumes = {name: each for name, each in self.volumes.items() if each["status"]["phase"] == "Bound"}
+def replace_volumes(documents: SetDocuments, *pods: str) -> None:
+    """Give each pod a new PVC and volume, and delete its old volume."""
+    for pod in pods:
+        del documents.volumes[documents.claims.pop(f"data-{pod}")["spec"]["volumeName"]]
+        documents.make_claim(pod, f"new-{pod}", days=0.1)
 
 
-ORDERED, PROBE = "put spec.podManagementPolicy OrderedReady", "put container.readinessProbe.httpGet.path"
-SETS = {
-    "nothing is wrong": ("", "", ""),
-    "volumes go with claims": ("put volumes.pv-1.spec.persistentVolumeReclaimPolicy Delete", "warning statefulset.reclaim_delete", "kubectl patch pv pv-1 -p"),
-    "claims go with a scale": ("put spec.persistentVolumeClaimRetentionPolicy.whenScaled Delete", "warning statefulset.deletes_claims", '{"whenScaled":"Retain"}'),
-    "ordered, and the probe wants a quorum": (f"{ORDERED}; {PROBE} /readyz", "warning statefulset.ordered_probe", "--cascade=orphan"),
-    "ordered, and it wants none": (f"{ORDERED}; {PROBE} /health?serializable=true", "", ""),
-    "parallel with that probe": (f"{PROBE} /readyz", "", ""),
-    "bitnami restores": ("""put container.env '[{"name":"ETCD_DISASTER_RECOVERY","value":"yes"}]'""", "warning statefulset.disaster_recovery", "OnDelete"),
-    "no claims": ("put spec.volumeClaimTemplates []", "warning statefulset.no_volume", "/data/etcd is not on a persistent volume"),
-    "the log beside the claim": ("container.command.append --wal-dir=/wal", "warning statefulset.no_volume", "/wal is not on a persistent volume"),
-    "held": ("hold; make_pod etcd-1", "warning statefulset.held, warning pod.gated etcd-1", "etcd-dr recover release"),
-    "a volume is left": ("make_claim etcd-2 new days=0.1", "warning statefulset.released_volume", "pv-2 is Released"),
-    "most claims are new": ("lose etcd-1 etcd-2", "warning statefulset.began_anew", "etcd-dr recover hold"),
-    "one is a replacement": ("lose etcd-1", "", ""),
-    "a claim goes with its pod": ("put claims.data-etcd-0.metadata.deletionTimestamp now", "critical statefulset.claim_deleted", "patch pv pv-0"),
-    "scaled to 0": ("put spec.replicas 0", "critical statefulset.missing", "scaled to 0"),
-    "no pod": (f"{ORDERED}; pods.pop etcd-2", "warning pod.missing etcd-2", "after the preceding pods are ready"),
-    "no image": ("""make_pod etcd-0 'waiting={"reason":"ErrImagePull","message":"denied"}'""", "warning pod.pending etcd-0", "ErrImagePull: denied"),
-    "it ends again": ("""make_pod etcd-0 'waiting={"reason":"CrashLoopBackOff"}'""", "critical pod.crash_loop etcd-0", "-n shop logs etcd-0 -c etcd --previous"),
-    "its node is silent": ("put pods.etcd-1.metadata.deletionTimestamp 2026-08-20T02:50:00Z", "warning pod.node_silent etcd-1", "confirm that the machine is powered off"),
-    "it has time to end": ("put pods.etcd-1.metadata.deletionTimestamp 2026-08-20T03:00:10Z", "", ""),
-}  # fmt: skip
+def evaluate_with_health_and_doctor(documents: SetDocuments) -> tuple[Finding, ...]:
+    """Return the findings of `health`, and assert that `doctor` reports the same."""
+    report = documents.report()
+    health_findings = evaluate(ClusterCheck(healthy(), pods=ProbeResult(report)))
+    doctor_findings = evaluate(HostsObservation(MORNING, "pods", (NodeReport("etcd-0", pods=report),)))
+    assert outlines(doctor_findings) == outlines(health_findings)
+    return health_findings
 
 
-@rows("orders, expected, words", SETS)
-def test_health_and_doctor_find_the_same(orders: str, expected: str, words: str) -> None:
-    report = bend(Set(), orders).report()
+def test_healthy_statefulset_has_no_findings() -> None:
+    documents = SetDocuments()
 
-    found = evaluate(ClusterCheck(healthy(), pods=ProbeResult(report)))
+    findings = evaluate_with_health_and_doctor(documents)
 
-    assert told(found) == expected
-    assert all(words in f"{each.summary} {each.next_step}" for each in found[:1])
-    assert not any(undocumented_evidence(each.code, each.evidence) for each in found), "run this with RECORD=1"
-    assert told(evaluate(HostsObservation(MORNING, "pods", (NodeReport("etcd-0", pods=report),)))) == expected
+    assert findings == ()
 
 
-@rows("revision, expected", {"restored": (900, "info"), "empty": (5000, "warning")})
-def test_new_claims_are_no_warning_where_the_old_revision_is_there(revision: int, expected: str) -> None:
-    stored = SnapshotFacts("store", catalog_of(snapshot("2026-08-19T03:00:00Z", revision=revision)))
-    seen = ClusterCheck(healthy(), snapshots=stored, pods=ProbeResult(bend(Set(), "lose etcd-0 etcd-1").report()))
+def test_reports_a_volume_that_is_deleted_with_its_pvc() -> None:
+    documents = SetDocuments()
+    documents.volumes["pv-1"]["spec"]["persistentVolumeReclaimPolicy"] = "Delete"
 
-    assert f"{expected} statefulset.began_anew" in told(evaluate(seen))
+    findings = evaluate_with_health_and_doctor(documents)
 
-
-def test_doctor_advises_nothing_of_hosts_for_a_pod() -> None:
-    """Each situation of a host, without what a keeper does not see."""
-    unseen = {
-        name: getattr(NodeReport(""), name)
-        for name in ("manifests", "containers", "unit", "listening", "clock", "kubelet_log", "manifests_dir")
-    }
-    for code, seen in ON_HOSTS.items():
-        nodes = (
-            replace(node, name=f"etcd-{n}", pods=Set().report(), fences=(), **unseen)
-            for n, node in enumerate(seen.nodes)
-        )
-        advice = " ".join(each.next_step for each in evaluate(replace(seen, platform="pods", nodes=tuple(nodes))))
-        assert not re.findall(r"systemctl|journalctl|crictl|ssh |kubeadm|chown|NAMESPACE|POD|\{[a-z_]+\}", advice), code
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.reclaim_delete", Severity.WARNING)
+    assert "kubectl patch pv pv-1 -p" in findings[0].next_step
 
 
-def test_api_is_asked_for_volumes_when_claims_change_and_its_refusal_is_only_told() -> None:
-    documents, asked = Set(), list[bool]()
+def test_reports_pvcs_that_are_deleted_on_scale_down() -> None:
+    documents = SetDocuments()
+    documents.spec["persistentVolumeClaimRetentionPolicy"] = {"whenScaled": "Delete"}
 
-    def read(*, with_volumes: bool) -> Any:
-        asked.append(with_volumes)
-        if not documents.claims:
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.deletes_claims", Severity.WARNING)
+    assert '{"whenScaled":"Retain"}' in findings[0].next_step
+
+
+def test_reports_ordered_startup_with_a_probe_that_needs_quorum() -> None:
+    documents = SetDocuments()
+    documents.spec["podManagementPolicy"] = "OrderedReady"
+    documents.container["readinessProbe"] = {"httpGet": {"path": "/readyz"}}
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.ordered_probe", Severity.WARNING)
+    assert "--cascade=orphan" in findings[0].next_step
+
+
+def test_accepts_ordered_startup_with_a_serializable_probe() -> None:
+    documents = SetDocuments()
+    documents.spec["podManagementPolicy"] = "OrderedReady"
+    documents.container["readinessProbe"] = {"httpGet": {"path": "/health?serializable=true"}}
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert findings == ()
+
+
+def test_accepts_parallel_startup_with_a_probe_that_needs_quorum() -> None:
+    documents = SetDocuments()
+    documents.container["readinessProbe"] = {"httpGet": {"path": "/readyz"}}
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert findings == ()
+
+
+def test_reports_bitnami_disaster_recovery() -> None:
+    documents = SetDocuments()
+    documents.container["env"] = [{"name": "ETCD_DISASTER_RECOVERY", "value": "yes"}]
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.disaster_recovery", Severity.WARNING)
+    assert "OnDelete" in findings[0].next_step
+
+
+def test_reports_a_data_directory_without_a_pvc() -> None:
+    documents = SetDocuments()
+    documents.spec["volumeClaimTemplates"] = []
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.no_volume", Severity.WARNING)
+    assert "/data/etcd is not on a persistent volume" in findings[0].summary
+
+
+def test_reports_a_wal_directory_outside_the_pvc() -> None:
+    documents = SetDocuments()
+    documents.container["command"].append("--wal-dir=/wal")
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.no_volume", Severity.WARNING)
+    assert "/wal is not on a persistent volume" in findings[0].summary
+
+
+def test_reports_blocked_pod_scheduling() -> None:
+    documents = SetDocuments()
+    documents.hold()
+    documents.make_pod("etcd-1")
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 2
+    assert_finding(findings, "statefulset.held", Severity.WARNING)
+    assert_finding(findings, "pod.gated", Severity.WARNING, member="etcd-1")
+    assert "etcd-dr recover release" in findings[0].next_step
+
+
+def test_reports_a_released_volume() -> None:
+    documents = SetDocuments()
+    documents.make_claim("etcd-2", "new", days=0.1)
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.released_volume", Severity.WARNING)
+    assert "pv-2 is Released" in findings[0].summary
+
+
+def test_reports_that_most_pvcs_are_new() -> None:
+    documents = SetDocuments()
+    replace_volumes(documents, "etcd-1", "etcd-2")
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.began_anew", Severity.WARNING)
+    assert "etcd-dr recover hold" in findings[0].next_step
+
+
+def test_accepts_one_replaced_pvc() -> None:
+    documents = SetDocuments()
+    replace_volumes(documents, "etcd-1")
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert findings == ()
+
+
+def test_reports_a_pvc_that_is_being_deleted() -> None:
+    documents = SetDocuments()
+    documents.claims["data-etcd-0"]["metadata"]["deletionTimestamp"] = "now"
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.claim_deleted", Severity.CRITICAL)
+    assert "patch pv pv-0" in findings[0].next_step
+
+
+def test_reports_a_statefulset_that_is_scaled_to_zero() -> None:
+    documents = SetDocuments()
+    documents.spec["replicas"] = 0
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.missing", Severity.CRITICAL)
+    assert "scaled to 0" in findings[0].summary
+
+
+def test_reports_a_missing_pod() -> None:
+    documents = SetDocuments()
+    documents.spec["podManagementPolicy"] = "OrderedReady"
+    documents.pods.pop("etcd-2")
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "pod.missing", Severity.WARNING, member="etcd-2")
+    assert "after the preceding pods are ready" in findings[0].summary
+
+
+def test_reports_an_image_pull_error() -> None:
+    documents = SetDocuments()
+    documents.make_pod("etcd-0", waiting={"reason": "ErrImagePull", "message": "denied"})
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "pod.pending", Severity.WARNING, member="etcd-0")
+    assert "ErrImagePull: denied" in findings[0].summary
+
+
+def test_reports_a_crash_loop() -> None:
+    documents = SetDocuments()
+    documents.make_pod("etcd-0", waiting={"reason": "CrashLoopBackOff"})
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "pod.crash_loop", Severity.CRITICAL, member="etcd-0")
+    assert "-n shop logs etcd-0 -c etcd --previous" in findings[0].next_step
+
+
+def test_reports_a_pod_that_is_stuck_terminating() -> None:
+    documents = SetDocuments()
+    documents.pods["etcd-1"]["metadata"]["deletionTimestamp"] = "2026-08-20T02:50:00Z"
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert len(findings) == 1
+    assert_finding(findings, "pod.node_silent", Severity.WARNING, member="etcd-1")
+    assert "confirm that the machine is powered off" in findings[0].next_step
+
+
+def test_accepts_a_terminating_pod_within_its_grace_period() -> None:
+    documents = SetDocuments()
+    documents.pods["etcd-1"]["metadata"]["deletionTimestamp"] = "2026-08-20T03:00:10Z"
+
+    findings = evaluate_with_health_and_doctor(documents)
+
+    assert findings == ()
+
+
+@pytest.mark.parametrize(
+    ("snapshot_revision", "severity"),
+    [
+        pytest.param(900, Severity.INFO, id="data was restored"),
+        pytest.param(5000, Severity.WARNING, id="data is missing"),
+    ],
+)
+def test_new_pvcs_are_a_warning_only_if_data_is_missing(snapshot_revision: int, severity: Severity) -> None:
+    facts = SnapshotFacts("store", catalog_of(snapshot("2026-08-19T03:00:00Z", revision=snapshot_revision)))
+    documents = SetDocuments()
+    replace_volumes(documents, "etcd-0", "etcd-1")
+
+    findings = evaluate(ClusterCheck(healthy(), snapshots=facts, pods=ProbeResult(documents.report())))
+
+    assert_finding(findings, "statefulset.began_anew", severity)
+
+
+def as_pod(node: NodeReport, name: str) -> NodeReport:
+    """Return the report without the host information that a temporary utility pod cannot read."""
+    blank = NodeReport(name)
+    return replace(
+        node,
+        name=name,
+        pods=SetDocuments().report(),
+        fences=(),
+        manifests=blank.manifests,
+        manifests_dir=blank.manifests_dir,
+        containers=blank.containers,
+        unit=blank.unit,
+        listening=blank.listening,
+        clock=blank.clock,
+        kubelet_log=blank.kubelet_log,
+    )
+
+
+def test_hints_for_pods_contain_no_host_commands_or_placeholders() -> None:
+    for code, observation in HOST_EXAMPLES.items():
+        nodes = tuple(as_pod(node, f"etcd-{index}") for index, node in enumerate(observation.nodes))
+
+        findings = evaluate(replace(observation, platform="pods", nodes=nodes))
+
+        hints = " ".join(finding.next_step for finding in findings)
+        assert not re.findall(r"systemctl|journalctl|crictl|ssh |kubeadm|chown|NAMESPACE|POD|\{[a-z_]+\}", hints), code
+
+
+def test_volumes_are_reread_when_pvcs_change_and_an_api_denial_is_informational() -> None:
+    documents = SetDocuments()
+    requested_volumes: list[bool] = []
+    is_denied = False
+
+    def read(*, with_volumes: bool) -> StatefulSetReport:
+        requested_volumes.append(with_volumes)
+        if is_denied:
             raise ApiDenied("forbidden")
         return replace(documents.report(), claims=dict(documents.claims))
 
     observer = PodsObserver(read, FakeClock(), wait_seconds=60)
-    answers = [observer.start()() for orders in ("", "", "lose etcd-1", "claims.clear") if bend(documents, orders)]
 
-    assert asked == [True, False, False, True, False]
-    assert told(evaluate(ClusterCheck(healthy(), pods=answers[-1]))) == "info statefulset.unread"
+    def observe() -> ProbeResult[StatefulSetReport]:
+        wait_for_result = observer.start()
+        return wait_for_result()
 
+    observe()
+    observe()
+    assert requested_volumes == [True, False]
 
-def test_every_code_on_a_set_has_a_row() -> None:
-    on_sets = {code for code in finding_codes(ClusterCheck) if code.startswith(("statefulset.", "pod."))}
-    assert on_sets - set(str(SETS).replace("'", " ").replace(",", " ").split()) == {"statefulset.unread"}
+    replace_volumes(documents, "etcd-1")
+    observe()
+    assert requested_volumes[2:] == [False, True]
+
+    is_denied = True
+    findings = evaluate(ClusterCheck(healthy(), pods=observe()))
+    assert requested_volumes[4:] == [False]
+    assert len(findings) == 1
+    assert_finding(findings, "statefulset.unread", Severity.INFO)
