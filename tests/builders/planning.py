@@ -1,21 +1,17 @@
-"""A cluster, its nodes and its store over fakes, for stories about what a recovery sees, proposes and plans.
-
-    world = bend(PlanningHarness(), "save; wipe cp1 cp2; data cp3 revision=600")
-    assert world.assess().assessment.quorum is QuorumStatus.LOST_FOR_GOOD
-
-Members and nodes have the same names, cp1 (the leader) to cp3, and `all` names every one. They are at revision 1000.
-Snapshots are called S1, S2 in the order in which they were taken, and the id of a member is called <cp2>.
-"""
+"""A fake cluster with its nodes and its store, for tests of recovery assessment and planning."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import json
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from functools import cached_property, partial
-from typing import Any
+from enum import StrEnum
+from functools import cached_property
+from typing import TypedDict, Unpack
 
 from builders.environment import FakeEnvironment
+from builders.planning_result import PlanningResult
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
@@ -25,344 +21,431 @@ from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import UserDeclaration
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions
 from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.manifest import TopologyMember
-from etcd_dr.domain.snapshots.selection import parse_selector, trust_snapshots
+from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
-from etcd_dr.errors import MemberNotAsked, StoreDenied, StoreUnreachable
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
-from etcd_dr.workflows.recovery.plan import (
-    AssessmentResult,
-    AssessPorts,
-    PlanAuthor,
-    assess_cluster,
-    plan_recovery,
-    propose_recovery,
-)
-from fakes.catalog import snapshot
+from etcd_dr.workflows.recovery.plan import AssessmentResult, AssessPorts, PlanAuthor, assess_cluster
+from fakes.catalog import State, snapshot
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
-from fakes.etcd import FakeCluster, named_member
+from fakes.etcd import FakeCluster, FakeMember, named_member
 
 CLUSTER_ID = 0xCDF818194E3A8C32
+ALL_MEMBERS = ("cp1", "cp2", "cp3")
+DATA_DIRECTORY = "/var/lib/etcd"
 _DATABASE = b"d" * 1000
-LOG_LINES = {
-    "started": '{"level":"info","caller":"embed/etcd.go:323","msg":"starting an etcd server"}',
-    "served": '{"level":"info","caller":"embed/serve.go:103","msg":"ready to serve client requests"}',
-    "ended": '{"level":"fatal","caller":"etcdmain/etcd.go:204","msg":"discovery failed","error":"something new"}',
-    "nospace": '{"level":"warn","msg":"alarm raised","alarm":"NOSPACE","from":"1"}',
-    "no-backend": '{"level":"panic","msg":"failed to recover v3 backend from snapshot"}',
-    "no-snapshot-file": "failed to recover v3 backend from snapshot: failed to find database snapshot file",
-    "crc": "walpb: crc mismatch",
-    "freepages": "panic: freepages: failed to get all reachable pages",
-    "tocommit": "panic: tocommit(12) is out of range [lastIndex(3)]",
-    "removed": "the member has been permanently removed from the cluster",
-    "expired": "rejected connection: tls: certificate has expired",
-    "disk-full": "write wal/0.tmp: no space left on device",
-}
+
+
+class LogLine(StrEnum):
+    """Lines from etcd's log."""
+
+    STARTING = '{"level":"info","caller":"embed/etcd.go:323","msg":"starting an etcd server"}'
+    SERVING = '{"level":"info","caller":"embed/serve.go:103","msg":"ready to serve client requests"}'
+    UNKNOWN_FATAL_ERROR = (
+        '{"level":"fatal","caller":"etcdmain/etcd.go:204","msg":"discovery failed","error":"something new"}'
+    )
+    NOSPACE_ALARM = '{"level":"warn","msg":"alarm raised","alarm":"NOSPACE","from":"1"}'
+    BACKEND_RECOVERY_FAILED = '{"level":"panic","msg":"failed to recover v3 backend from snapshot"}'
+    SNAPSHOT_FILE_MISSING = "failed to recover v3 backend from snapshot: failed to find database snapshot file"
+    WAL_CRC_MISMATCH = "walpb: crc mismatch"
+    DATABASE_PAGES_DAMAGED = "panic: freepages: failed to get all reachable pages"
+    RAFT_LOG_TRUNCATED = "panic: tocommit(12) is out of range [lastIndex(3)]"
+    MEMBER_REMOVED = "the member has been permanently removed from the cluster"
+    CERTIFICATE_EXPIRED = "rejected connection: tls: certificate has expired"
+    DISK_FULL = "write wal/0.tmp: no space left on device"
+
+
+class DataChanges(TypedDict, total=False):
+    """Fields of `FakeData`. `entries` is the applied Raft index."""
+
+    cluster_id: int | None
+    member_id: int | None
+    revision: int | None
+    entries: int
+    has_wal: bool
+    damage: str
+    is_unused: bool
+
+
+class LaunchChanges(TypedDict, total=False):
+    """Fields of `LaunchConfig`."""
+
+    member_name: str
+    data_dir: str
+    peer_urls: tuple[str, ...]
+    peer_listeners: tuple[str, ...]
+    client_urls: tuple[str, ...]
+    forces_new_cluster: str
+    liveness_seconds: int | None
+    problem: str
+    server: DistributionServer
+    settings: Mapping[str, str]
+
+
+def member_id(name: str) -> str:
+    """Return the hexadecimal ID of the fake member that was created with this name."""
+    return format_etcd_id(named_member(name).id)
+
+
+def peer_urls_of(*names: str) -> dict[str, tuple[str, ...]]:
+    """Return the default peer URLs of the members, by name."""
+    return {name: (f"https://{name}.example:2380",) for name in names}
 
 
 class PlanningHarness(FakeEnvironment):
-    """The store's marker knows the cluster; there is no snapshot yet."""
+    """A healthy cluster at revision 1000 with the members cp1 (the leader), cp2 and cp3.
+
+    Each member runs on a node with the same name. The store lists the cluster's ID and has no snapshots.
+    """
 
     layout = ClusterLayout("", "prod")
 
     def __init__(self) -> None:
         super().__init__()
-        self.statements: dict[str, UserDeclaration] = {}
-        self.options = DEFAULT_OPTIONS
-        self.tools: tuple[EtcdVersion, ...] | None = None
-        self.with_store = True
+        self.has_store = True
+        self.etcdutl_versions: Sequence[EtcdVersion] | None = None
+        """The installed versions of etcdutl. If None, the planner does not check them."""
         self.pause: Pause | None = None
-        self.meanings: dict[str, str] = {}
-        """The ids that S1 and <cp2> stand for."""
-        self.members("cp1", "cp2", "cp3")
-        self.marker_knows(CLUSTER_ID)
+        self._declarations: dict[str, UserDeclaration] = {}
+        self.set_members(*ALL_MEMBERS)
+        self.register_cluster_ids(CLUSTER_ID)
 
-    # What there is
+    # Assessment and planning
 
-    def members(self, *names: str) -> None:
-        self.cluster = FakeCluster(*(named_member(name, database=_DATABASE) for name in names), cluster_id=CLUSTER_ID)
-        self.meanings |= {f"<{member.name}>": format_etcd_id(member.id) for member in self.cluster.members}
+    def assess(self, options: PlanOptions = DEFAULT_OPTIONS) -> PlanningResult:
+        """Assess the cluster and propose recovery methods.
 
-    def size(self, count: int) -> None:
-        self.members(*(f"cp{number + 1}" for number in range(count)))
+        Also asserts that the assessment has no side effects, and that the default plan follows the recommendation.
+        """
+        stored_objects = self._stored_objects()
+        expected_calls = [[*node.calls, "look"] for node in self.plane.nodes]
 
-    @cached_property
-    def plane(self) -> FakeControlPlane:
-        return FakeControlPlane([self._node(member.name) for member in self.cluster.members])
+        observed = self.observe(trust_unsigned=options.trust_unsigned)
+        result = PlanningResult(observed, PlanAuthor("me@here", "0", self.context), options, self.etcdutl_versions)
 
-    def nodes(self, *names: str) -> None:
-        """Configure these nodes, and not one for each member."""
-        self.plane = FakeControlPlane([self._node(name) for name in names])
+        if options == DEFAULT_OPTIONS and self.etcdutl_versions is None:
+            result.assert_plan_follows_recommendation()
+        assert [node.calls for node in self.plane.nodes] == expected_calls, "each node must only be inspected, once"
+        assert self._stored_objects() == stored_objects
+        assert self.cluster.open_connections.total() == 0
+        return result
 
-    def add_learner(self, name: str, **fields: object) -> None:
-        """Add a learner that is caught up, on a node of its own."""
-        others = self.plane.nodes
-        self.meanings[f"<{name}>"] = format_etcd_id(self.cluster.add_learner(name).id)
-        self.plane.nodes = (*others, self._node(name))
-        self.member(name, **fields)
+    def plan(self, options: PlanOptions = DEFAULT_OPTIONS) -> Plan:
+        """Return the plan for the requested method, or for the recommended method if none is requested."""
+        return self.assess(options).plan
 
-    def add_elsewhere(self, name: str) -> None:
-        """Add a voter at a URL that no configured node has. It never started, so the list knows it by its id alone."""
-        self.add_learner(name, is_learner=False, peer_urls=("https://10.0.0.7:2380",))
-        self.plane.nodes = self.plane.nodes[:-1]
-        self.silence(name)
-        self.cluster[name].name = ""
-
-    def run_by_k3s(self) -> None:
-        self.launch("all", server=DistributionServer(K3S))
-
-    def etcdutl(self, *versions: str) -> None:
-        """Have these versions at hand."""
-        self.tools = tuple(filter(None, map(EtcdVersion.parse, versions)))
-
-    # Fields of the fakes
-
-    def member(self, *names: str, **fields: object) -> None:
-        for name in names if names != ("all",) else [member.name for member in self.cluster.members]:
-            _set(self.cluster[name], fields)
-
-    def node(self, *names: str, **fields: object) -> None:
-        for node in self._nodes(names):
-            _set(node, fields)
-
-    def data(self, *names: str, **fields: object) -> None:
-        for node in self._nodes(names):
-            node.learn(**fields)
-
-    def launch(self, *names: str, **fields: Any) -> None:
-        for node in self._nodes(names):
-            assert node.launch is not None
-            node.launch = replace(node.launch, **fields)
-
-    def directory_shows(self, *names: str, **fields: Any) -> None:
-        """Let a look at the data directory find this, as fields of `DataState`."""
-        for node in self._nodes(names):
-            node._data_sight = lambda: DataState("/var/lib/etcd", exists=True, **fields)  # type: ignore[method-assign]
-
-    def written_at(self, at: datetime) -> None:
-        """Let the files of every data directory have this time."""
-        for node in self.plane.nodes:
-            node._data_sight = partial(replace, node._data_sight(), written_at=at)  # type: ignore[method-assign]
-
-    def began_on_claims(self, *names: str, minutes_ago: float, token: str = "etcd-cluster") -> None:
-        """Let the members be pods whose data was begun then, with the ids that follow from their flags and this token."""
-        self.plane.platform, begun_at = "pods", self.clock.now() - timedelta(minutes=minutes_ago)
-        for node in self._nodes(names):
-            own = compute_member_id(node.launch.peer_urls, token) if node.name != "cp3" else self.cluster["cp3"].id
-            node._data_sight = partial(replace, node._data_sight(), created_at=begun_at, member_id=own)  # type: ignore[method-assign]
-
-    # What befalls members and nodes
-
-    def silence(self, *names: str) -> None:
-        """Let members answer nobody, whether their processes run or not."""
-        self.member(*names, refuses=True)
-
-    def stop(self, *names: str) -> None:
-        """End processes; their data stays as they left it."""
-        for node in self._nodes(names):
-            member = self.cluster[node.name]
-            member.stop()
-            node.is_running = False
-            node.learn(revision=member.revision)
-
-    def wipe(self, *names: str) -> None:
-        """Lose processes and data."""
-        for node in self._nodes(names):
-            node.wipe()
-            if node.name in [member.name for member in self.cluster.members]:
-                self.cluster[node.name].stop()
-
-    def lose_node(self, *names: str) -> None:
-        """Lose whole machines: neither etcd nor the node answers."""
-        for node in self._nodes(names):
-            self.cluster[node.name].stop()
-            node.vanish(times=1_000_000)
-
-    def begin_anew(self, *names: str, **fields: Any) -> None:
-        """Lose disks, and start etcd on them with its usual flags: the old ids, and none of the keys."""
-        self.wipe(*names)
-        for node in self._nodes(names):
-            begun = FakeData(b"new", cluster_id=CLUSTER_ID, member_id=self.cluster[node.name].id, revision=1)
-            node.data = replace(begun, **fields)
-
-    def diverge(self, name: str, **fields: object) -> None:
-        self.cluster[name].diverge()
-        self.member(name, **fields)
-
-    def alarm(self, name: str, kind: str) -> None:
-        self.cluster.raise_alarm(name, kind)
-
-    def delete_files(self, *names: str) -> None:
-        for node in self._nodes(names):
-            node.delete_files()
-
-    def delete_wal(self, name: str) -> None:
-        self.plane.node(name).delete_wal()
-
-    def delete_database(self, *names: str) -> None:
-        self.stop(*names)
-        damage = "there is a WAL and no database"
-        self.directory_shows(*names, has_wal=True, cluster_id=CLUSTER_ID, member_id=1, damage=damage)
-
-    def move_data(self, *names: str, to: str = "/var/lib/etcd/member.old") -> None:
-        self.stop(*names)
-        self.directory_shows(*names, set_aside=(to,))
-
-    def move_address(self, *names: str) -> None:
-        """Let nodes come up with other addresses: etcd is started with the new ones, and its data has the old."""
-        for number, node in enumerate(self._nodes(names), start=1):
-            now = f"10.1.0.{number}"
-            self.launch(node.name, peer_urls=(f"https://{now}:2380",), peer_listeners=("https://0.0.0.0:2380",))
-            node.addresses = frozenset({now, "127.0.0.1"})
-            node.sought_at = self.cluster[node.name].peer_urls = (f"https://10.0.0.{number}:2380",)
-            self.cluster[node.name].stop()
-
-    def database_lists(self, name: str, *, votes: str = "", learns: str = "") -> None:
-        """Let a node's database list all members; raft in it knows who `votes` (cp1,cp2) and who `learns`."""
-        node, listed = self.plane.node(name), tuple(member.row for member in self.cluster.members)
-        node.listed = {row.id: row.peer_urls for row in listed}
-        if votes:
-            ids = (frozenset(row.id for row in listed if row.name in each.split(",")) for each in (votes, learns))
-            node.stored = StoredMembers(listed, frozenset(), RaftMembers(*ids))
-
-    def log(self, line: str, *names: str) -> None:
-        """Add a line, or the one of `LOG_LINES` that has this name, to the logs of these nodes."""
-        for node in self._nodes(names):
-            node.log_tail += (LOG_LINES.get(line, line),)
-
-    def log_error(self, name: str, error: str, *, minutes_ago: int, about: str = "", clock_lags: int = 0) -> None:
-        """Log an error with its time by the node's clock, which lags so many minutes; `about` is the peer at fault."""
-        at = (self.clock.now() - timedelta(minutes=minutes_ago + clock_lags)).isoformat()
-        peer = f'"msg":"prober detected unhealthy status","remote-peer-id":"{self.meanings[about]}",' if about else ""
-        self.node(name, clock=ClockReading(-60.0 * clock_lags, 0.5) if clock_lags else None)
-        self.log(f'{{"ts":"{at}",{peer}"error":"{error}"}}', name)
-
-    def cannot_ask(self, *names: str) -> None:
-        for member in self.cluster.members:
-            member.errors |= {"status": MemberNotAsked("no way through the API")} if member.name in names else {}
-
-    def expire_peer_certificates(self) -> None:
-        ended = self.clock.now() - timedelta(hours=1)
-        for member in self.cluster.members:
-            [url], name = member.row.peer_urls, member.name
-            valid: dict[str, Any] = {"not_before": ended - timedelta(days=365), "not_after": ended}
-            self.probe.certificates[url] = Certificate(
-                role=CertificateRole.PEER, subject=f"CN={name}", issuer="CN=etcd-ca", serial=name, source=url, **valid
-            )
-
-    def expire_own_certificate(self) -> None:
-        own, ended = self.probe.own.value or (), self.clock.now() - timedelta(hours=1)
-        told = [replace(c, not_after=ended) if c.role is CertificateRole.CLIENT else c for c in own]
-        self.probe.own = ProbeResult(tuple(told))
-        self.member("all", tls_problem="the client certificate has expired")
-
-    def write_meanwhile(self, *, up_to: int) -> None:
-        """Let members be at this revision when they are asked a second time."""
-
-        def write_on(endpoint: str, method: str) -> None:
-            if method == "status" and self.cluster.calls.count((endpoint, method)) == 2:
-                self.member("all", revision=up_to)
-
-        self.cluster.on_call = write_on
-
-    # The store
-
-    def save(self, *, hours_ago: float = 1, cluster_id: int = CLUSTER_ID, size_bytes: int = 10**6, **more: Any) -> str:
-        """Keep a snapshot in the store and return its id; `more`: `etcd_version`, and what `snapshot` takes."""
-        at, etcd_version = self.clock.now() - timedelta(hours=hours_ago), more.pop("etcd_version", "3.5.30")
-        more = {"revision": 900, "keys": 1, "state": "proven", **more}
-        kept = snapshot(at, cluster_id=format_etcd_id(cluster_id), stored=b"data", **more)
-        topology = tuple(
-            TopologyMember(
-                id=format_etcd_id(m.id),
-                name=m.name,
-                peer_urls=m.peer_urls,
-                client_urls=m.client_urls,
-                is_learner=m.is_learner,
-            )
-            for m in (member.row for member in self.cluster.members)
-        )
-        manifest = kept.manifest.replace(
-            topology=topology,
-            source=kept.manifest.source.replace(etcd_version=etcd_version),
-            database=kept.manifest.database.replace(size_bytes=size_bytes, total_size_bytes=size_bytes),
-            trailer_digest=kept.manifest.plain_digest,
-        )
-        self.plant(kept.with_records(manifest=manifest), data=b"data")
-        self.meanings[f"S{1 + sum(name.startswith('S') for name in self.meanings)}"] = str(kept.id)
-        return str(kept.id)
-
-    def record(self, *, revision: int = 1000, last: int = 1500, minutes_ago: int = 10, **more: Any) -> None:
-        """Keep a snapshot, and a log of changes behind it that ends with revision `last`, so long ago."""
-        taken = SnapshotId.parse(self.save(revision=revision, **{"entries": 1100, **more}))
-        name = SegmentName(revision + 1, last, taken.taken_at, self.clock.now() - timedelta(minutes=minutes_ago))
-        self.store.put(f"{self.layout.recording(taken)}{name}", b"changes", if_absent=True)
-
-    def marker_knows(self, *cluster_ids: int) -> None:
-        ids, now = tuple(map(format_etcd_id, cluster_ids)), self.clock.now()
-        marker = ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=now, created_by="test")
-        self.store.put(self.layout.marker, canonical_json(marker), if_absent=False)
-
-    def store_fails(self, code: str, *operations: str) -> None:
-        [error] = [kind for kind in (StoreDenied, StoreUnreachable) if kind.code == code]
-        for operation in operations:
-            self.store.fail(operation, error("no", subject="store"), times=3)
-
-    # What a person says
-
-    def say(self, statement: str, *names: str) -> None:
-        self.statements |= {self.meanings.get(name, name): UserDeclaration(statement) for name in names}
-
-    def ask(self, way: str = "", *, snapshot: str = "", **options: Any) -> None:
-        """Ask for more than what is recommended; `options` are fields of `PlanOptions`."""
-        selector = parse_selector(self.meanings.get(snapshot, snapshot)) if snapshot else None
-        self.options = PlanOptions(method=RecoveryMethod(way) if way else None, selector=selector, **options)
-
-    # Looking
-
-    def assess(self, trusted: Sequence[str] = ()) -> AssessmentResult:
-        """Return a survey. `trusted`: snapshots that a person trusts by their ids."""
-        patient = ObserveOptions(deadline_seconds=60.0)
+    def observe(self, *, trust_unsigned: Sequence[str] = ()) -> AssessmentResult:
+        """Assess the cluster without running the planner."""
+        options = ObserveOptions(deadline_seconds=60.0)
         ports = AssessPorts(
             context=self.context,
-            observer=ClusterObserver(self.connector, self.probe, clock=self.clock, options=patient),
+            observer=ClusterObserver(self.connector, self.probe, clock=self.clock, options=options),
             connector=self.connector,
             control_plane=self.plane,
-            archive=self.archive if self.with_store else None,
+            archive=self.archive if self.has_store else None,
             pause=self.pause,
         )
         return assess_cluster(
             ports,
             self.layout.cluster,
-            statements=self.statements,
-            apply_trust=lambda all_: trust_snapshots(all_, trusted),
+            statements=self._declarations,
+            apply_trust=lambda snapshots: trust_snapshots(snapshots, trust_unsigned),
         )
 
-    def propose(self, survey: AssessmentResult) -> tuple[Candidate, ...]:
-        return propose_recovery(survey, options=self.options, tools=self.tools)
+    def declare_lost(self, *names: str) -> None:
+        """Specify `--lost` for these members."""
+        self._declarations |= dict.fromkeys(names, UserDeclaration.LOST)
 
-    def plan(self, survey: AssessmentResult | None = None) -> Plan:
-        """Return the plan of what was asked for, or is recommended."""
-        survey, author = survey or self.assess(self.options.trust_unsigned), PlanAuthor("me@here", "0", self.context)
-        return plan_recovery(survey, self.propose(survey), author=author, options=self.options)
+    def declare_intact(self, *names: str) -> None:
+        """Specify `--intact` for these members."""
+        self._declarations |= dict.fromkeys(names, UserDeclaration.INTACT)
 
-    def _nodes(self, names: tuple[str, ...]) -> Sequence[FakeNode]:
-        return self.plane.nodes if names == ("all",) else [self.plane.node(name) for name in names]
+    # Topology
 
-    def _node(self, name: str) -> FakeNode:
-        member = next((m for m in self.cluster.members if m.name == name), None)
+    @cached_property
+    def plane(self) -> FakeControlPlane:
+        """The control plane. It is created on first use, with one node for each member."""
+        return FakeControlPlane([self._create_node(member.name) for member in self.cluster.members])
+
+    def member(self, name: str) -> FakeMember:
+        return self.cluster[name]
+
+    def node(self, name: str) -> FakeNode:
+        return self.plane.node(name)
+
+    def set_members(self, *names: str) -> None:
+        self.cluster = FakeCluster(*(named_member(name, database=_DATABASE) for name in names), cluster_id=CLUSTER_ID)
+
+    def set_member_count(self, count: int) -> None:
+        self.set_members(*(f"cp{number + 1}" for number in range(count)))
+
+    def set_nodes(self, names: Sequence[str]) -> None:
+        """Configure these nodes instead of one node for each member."""
+        self.plane = FakeControlPlane([self._create_node(name) for name in names])
+
+    def add_learner(self, name: str) -> FakeMember:
+        """Add an up-to-date learner on a new node."""
+        existing_nodes = self.plane.nodes
+        learner = self.cluster.add_learner(name)
+        self.plane.nodes = (*existing_nodes, self._create_node(name))
+        return learner
+
+    def add_unstarted_voter_without_node(self, name: str) -> str:
+        """Add a voter at 10.0.0.7 and return its ID. The member list has no name for a member that never started."""
+        voter = self.add_learner(name)
+        self.plane.nodes = self.plane.nodes[:-1]
+        voter.is_learner = False
+        voter.peer_urls = ("https://10.0.0.7:2380",)
+        voter.name = ""
+        voter.stop()
+        return format_etcd_id(voter.id)
+
+    def use_k3s(self) -> None:
+        for node in self.plane.nodes:
+            self.update_launch_config(node.name, server=DistributionServer(K3S))
+
+    def update_launch_config(self, *names: str, **changes: Unpack[LaunchChanges]) -> None:
+        """Change the settings that the nodes start etcd with."""
+        for name in names:
+            node = self.node(name)
+            assert node.launch is not None
+            node.launch = replace(node.launch, **changes)
+
+    # Members and nodes
+
+    def refuse_connections(self, *names: str) -> None:
+        """Make members unreachable without stopping their processes."""
+        for name in names:
+            self.member(name).refuses = True
+
+    def stop(self, *names: str) -> None:
+        """Stop etcd and keep its data."""
+        for name in names:
+            self.member(name).stop()
+            self.node(name).is_running = False
+            self.update_data(name, revision=self.member(name).revision)
+
+    def wipe(self, *names: str) -> None:
+        """Stop etcd and delete its data directory."""
+        for name in names:
+            self.node(name).wipe()
+            if any(member.name == name for member in self.cluster.members):
+                self.member(name).stop()
+
+    def power_off(self, *names: str) -> None:
+        """Make both etcd and its node unreachable."""
+        for name in names:
+            self.member(name).stop()
+            self.node(name).vanish(times=1_000_000)
+
+    def bootstrap_again(self, *names: str, revision: int = 1) -> None:
+        """Leave members stopped after a start on empty disks, with their original IDs but none of the original keys."""
+        self.wipe(*names)
+        for name in names:
+            self.node(name).data = FakeData(b"new", CLUSTER_ID, self.member(name).id, revision=revision)
+
+    def change_address(self, *names: str) -> None:
+        """Move the Nth specified node from 10.0.0.N to 10.1.0.N.
+
+        The member becomes unreachable. Its flags have the new address, and its data has the old address.
+        """
+        for number, name in enumerate(names, start=1):
+            old_urls = (f"https://10.0.0.{number}:2380",)
+            address = f"10.1.0.{number}"
+            self.update_launch_config(
+                name, peer_urls=(f"https://{address}:2380",), peer_listeners=("https://0.0.0.0:2380",)
+            )
+            self.node(name).addresses = frozenset({address, "127.0.0.1"})
+            self.node(name).sought_at = old_urls
+            self.member(name).peer_urls = old_urls
+            self.member(name).stop()
+
+    def set_progress(self, *names: str, revision: int, raft_index: int) -> None:
+        """Set the revision and the Raft index, both in the members' status and in their data directories."""
+        for name in names:
+            member = self.member(name)
+            member.revision = revision
+            member.raft_index = raft_index
+            member.raft_applied_index = raft_index
+        self.update_data(*names, revision=revision, entries=raft_index)
+
+    def write_during_assessment(self, *, up_to_revision: int) -> None:
+        """Advance all members to this revision when a member receives its second status request."""
+
+        def write(endpoint: str, method: str) -> None:
+            if method == "status" and self.cluster.calls.count((endpoint, method)) == 2:
+                for member in self.cluster.members:
+                    member.revision = up_to_revision
+
+        self.cluster.on_call = write
+
+    def expire_peer_certificates(self) -> None:
+        expired_at = self.clock.now() - timedelta(hours=1)
+        for member in self.cluster.members:
+            [url] = member.row.peer_urls
+            self.probe.certificates[url] = Certificate(
+                role=CertificateRole.PEER,
+                subject=f"CN={member.name}",
+                issuer="CN=etcd-ca",
+                serial=member.name,
+                source=url,
+                not_before=expired_at - timedelta(days=365),
+                not_after=expired_at,
+            )
+
+    def expire_client_certificate(self) -> None:
+        """Expire /client.crt, which etcd-dr uses to connect to the members."""
+        client, authority = self.probe.own.value
+        expired = replace(client, not_after=self.clock.now() - timedelta(hours=1))
+        self.probe.own = ProbeResult((expired, authority))
+        for member in self.cluster.members:
+            member.tls_problem = "the client certificate has expired"
+
+    # Data directories
+
+    def update_data(self, *names: str, **changes: Unpack[DataChanges]) -> None:
+        """Change the data on disk. The status that a running member reports does not change."""
+        for name in names:
+            self.node(name).learn(**changes)
+
+    def delete_open_files(self, *names: str) -> None:
+        """Delete the data directory while etcd is running and has its files open."""
+        for name in names:
+            self.node(name).delete_files()
+
+    def delete_database(self, *names: str) -> None:
+        """Stop etcd and delete its database, but keep the WAL."""
+        self.stop(*names)
+        damage = "there is a WAL and no database"
+        state = DataState(DATA_DIRECTORY, exists=True, has_wal=True, cluster_id=CLUSTER_ID, member_id=1, damage=damage)
+        self.set_data_state(*names, state=state)
+
+    def move_data(self, *names: str, to: str) -> None:
+        """Stop etcd and move its files, which leaves the data directory empty."""
+        self.stop(*names)
+        self.set_data_state(*names, state=DataState(DATA_DIRECTORY, exists=True, set_aside=(to,)))
+
+    def set_data_state(self, *names: str, state: DataState) -> None:
+        """Make every inspection of the data directory return `state`, regardless of later changes to the data."""
+        for name in names:
+            self.node(name)._data_sight = lambda: state  # type: ignore[method-assign]
+
+    def data_state(self, name: str) -> DataState:
+        return self.node(name)._data_sight()
+
+    def set_last_write_time(self, written_at: datetime) -> None:
+        """Set the modification time of the files in every data directory."""
+        for node in self.plane.nodes:
+            self.set_data_state(node.name, state=replace(self.data_state(node.name), written_at=written_at))
+
+    def set_data_age(self, *names: str, minutes: float) -> None:
+        """Set the time since the data directories were created."""
+        created_at = self.clock.now() - timedelta(minutes=minutes)
+        for name in names:
+            self.set_data_state(name, state=replace(self.data_state(name), created_at=created_at))
+
+    def use_bootstrap_member_ids(self, *names: str, token: str = "etcd-cluster") -> None:
+        """Give the data directories the member IDs that etcd derives from the peer URLs and the cluster token."""
+        for name in names:
+            derived_id = compute_member_id(self.node(name).launch.peer_urls, token)
+            self.set_data_state(name, state=replace(self.data_state(name), member_id=derived_id))
+
+    def store_member_list(self, name: str, *, voters: Sequence[str] = (), learners: Sequence[str] = ()) -> None:
+        """List all current members in the node's database. `voters` and `learners` are its Raft configuration."""
+        node = self.node(name)
+        members = tuple(member.row for member in self.cluster.members)
+        node.listed = {member.id: member.peer_urls for member in members}
+        if voters:
+            voter_ids = frozenset(self.member(voter).id for voter in voters)
+            learner_ids = frozenset(self.member(learner).id for learner in learners)
+            node.stored = StoredMembers(members, frozenset(), RaftMembers(voter_ids, learner_ids))
+
+    # etcd's log
+
+    def append_log(self, *names: str, line: str) -> None:
+        for name in names:
+            self.node(name).log_tail += (str(line),)
+
+    def log_error(self, name: str, error: str, *, minutes_ago: int, peer: str = "", clock_lag_minutes: int = 0) -> None:
+        """Log an error with a timestamp from the node's clock. `peer` is the member that caused the error."""
+        logged_at = self.clock.now() - timedelta(minutes=minutes_ago + clock_lag_minutes)
+        record = {"ts": logged_at.isoformat()}
+        if peer:
+            record |= {"msg": "prober detected unhealthy status", "remote-peer-id": member_id(peer)}
+        record["error"] = error
+        if clock_lag_minutes:
+            self.node(name).clock = ClockReading(-60.0 * clock_lag_minutes, 0.5)
+        self.append_log(name, line=json.dumps(record, separators=(",", ":")))
+
+    # The store
+
+    def save_snapshot(
+        self,
+        *,
+        hours_ago: float = 1,
+        revision: int = 900,
+        entries: int | None = None,
+        keys: int = 1,
+        state: State = "proven",
+        cluster_id: int = CLUSTER_ID,
+        size_bytes: int = 10**6,
+        etcd_version: str = "3.5.30",
+    ) -> str:
+        """Add a snapshot to the store and return its ID. `entries` is its applied Raft index."""
+        template = snapshot(
+            self.clock.now() - timedelta(hours=hours_ago),
+            state=state,
+            revision=revision,
+            entries=entries,
+            keys=keys,
+            cluster_id=format_etcd_id(cluster_id),
+            stored=b"data",
+        )
+        topology = tuple(
+            TopologyMember(
+                id=format_etcd_id(member.id),
+                name=member.name,
+                peer_urls=member.row.peer_urls,
+                client_urls=member.row.client_urls,
+                is_learner=member.row.is_learner,
+            )
+            for member in self.cluster.members
+        )
+        manifest = template.manifest.replace(
+            topology=topology,
+            source=template.manifest.source.replace(etcd_version=etcd_version),
+            database=template.manifest.database.replace(size_bytes=size_bytes, total_size_bytes=size_bytes),
+            trailer_digest=template.manifest.plain_digest,
+        )
+        self.plant(template.with_records(manifest=manifest), data=b"data")
+        return str(template.id)
+
+    def record_changes(
+        self, snapshot_id: str, *, first_revision: int, last_revision: int, minutes_ago: int = 10
+    ) -> None:
+        """Add a change log segment that starts at the snapshot and ends `minutes_ago`."""
+        base = SnapshotId.parse(snapshot_id)
+        ended_at = self.clock.now() - timedelta(minutes=minutes_ago)
+        name = SegmentName(first_revision, last_revision, base.taken_at, ended_at)
+        self.store.put(f"{self.layout.recording(base)}{name}", b"changes", if_absent=True)
+
+    def register_cluster_ids(self, *cluster_ids: int) -> None:
+        """Set the etcd cluster IDs in the store's cluster marker, oldest first."""
+        ids = tuple(map(format_etcd_id, cluster_ids))
+        marker = ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=self.clock.now(), created_by="test")
+        self.store.put(self.layout.marker, canonical_json(marker), if_absent=False)
+
+    def _stored_objects(self) -> dict[str, bytes]:
+        return {key: self.store.body(key) for key in self.store.keys}
+
+    def _create_node(self, name: str) -> FakeNode:
+        member = next((member for member in self.cluster.members if member.name == name), None)
         node = FakeNode(name, data=FakeData(_DATABASE, CLUSTER_ID, member.id if member else 0xF00, revision=1000))
         if member is not None and node.launch is not None:
             node.launch = replace(node.launch, peer_urls=member.row.peer_urls, client_urls=(member.endpoint,))
         return node
-
-
-def _set(fake: object, fields: dict[str, object]) -> None:
-    for name, value in fields.items():
-        assert hasattr(fake, name), name
-        setattr(fake, name, value)

@@ -1,4 +1,4 @@
-"""What the pages of `etcd-dr recover` say."""
+"""The output of the `etcd-dr recover` commands."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import io
 import re
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -44,149 +43,160 @@ from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.wiring.session import parse_plan_choice
 from etcd_dr.workflows.journal.status import read_recovery
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, read_recovery_outcome
-from rows import bend
 from scenarios.documented_json import examples
 
 
 @pytest.fixture(scope="module")
 def finished(tmp_path_factory: pytest.TempPathFactory) -> tuple[RecoveryHarness, RecoveryOutcome]:
-    world = RecoveryHarness(tmp_path_factory.mktemp("finished"))
-    return world, world.run()
+    recovery = RecoveryHarness(tmp_path_factory.mktemp("finished"))
+    return recovery, recovery.run()
 
 
 @pytest.fixture
-def world(finished: tuple[RecoveryHarness, RecoveryOutcome]) -> RecoveryHarness:
+def recovered(finished: tuple[RecoveryHarness, RecoveryOutcome]) -> RecoveryHarness:
+    """A harness whose recovery has finished. It is shared by all tests in this module."""
     return finished[0]
 
 
-def shown(page: Any) -> str:
+def render(page: Any) -> str:
     draw(Screen(out := io.StringIO()), page)
     return out.getvalue()
 
 
-def test_step_that_is_carried_out_again_is_counted_once(world: RecoveryHarness) -> None:
-    """On another machine what was fetched and built is made again; no step is the 13th of 11."""
-    done, whole = [entry for entry in world.journal if entry.kind is EntryKind.DONE], len(world.plan.steps)
-    page = RecoveryProgressPrinter(Screen(out := io.StringIO()), world.plan, done=[entry.step for entry in done[:4]])
+def test_progress_counts_a_repeated_step_once(recovered: RecoveryHarness) -> None:
+    """Resuming on another machine repeats the fetch and build steps. The counter must not exceed the total."""
+    completed = [entry for entry in recovered.journal if entry.kind is EntryKind.DONE]
+    total = len(recovered.plan.steps)
+    out = io.StringIO()
+    printer = RecoveryProgressPrinter(Screen(out), recovered.plan, done=[entry.step for entry in completed[:4]])
 
-    for entry in done[2:]:
-        page.show(entry)
+    for entry in completed[2:]:
+        printer.show(entry)
 
     counts = [line[1:6] for line in out.getvalue().splitlines()]
-    assert [*counts[:3], counts[-1]] == [f" 4/{whole}", f" 4/{whole}", f" 5/{whole}", f"{whole}/{whole}"]
+    assert counts[:3] == [f" 4/{total}", f" 4/{total}", f" 5/{total}"]
+    assert counts[-1] == f"{total}/{total}"
 
 
-def test_outcome_names_old_data_line_by_line_and_who_is_missing_first(
+def test_outcome_lists_old_data_by_node_and_starts_with_unrecovered_members(
     finished: tuple[RecoveryHarness, RecoveryOutcome],
 ) -> None:
     def page(**facts: object) -> str:
         outcome = replace(finished[1], report=finished[1].report.model_copy(update=facts))
-        return shown(outcome_page(outcome, report_path="/state/report.md"))
+        return render(outcome_page(outcome, report_path="/state/report.md"))
 
-    said = page(set_aside={"cp1": "/d/one", "cp2": "/d/two"})
-    first, *_ = page(still_out=("m2",)).splitlines()
+    output = page(set_aside={"cp1": "/d/one", "cp2": "/d/two"})
+    first_line = page(still_out=("m2",)).splitlines()[0]
 
-    assert ("/state/report.md" in said, "as expected" in said, "\\n" in said) == (True, True, False)
-    assert re.findall(r"(\S+) +(/d/\S+)$", said, re.MULTILINE) == [("cp1:", "/d/one"), ("cp2:", "/d/two")]
-    assert ("m2" in first, "is recovered" in first) == (True, False)
+    assert "/state/report.md" in output
+    assert "as expected" in output
+    assert "\\n" not in output
+    assert re.findall(r"(\S+) +(/d/\S+)$", output, re.MULTILINE) == [("cp1:", "/d/one"), ("cp2:", "/d/two")]
+    assert "m2" in first_line
+    assert "is recovered" not in first_line
 
 
-def test_recovery_that_is_over_is_told_as_history_beside_what_is_there_now(world: RecoveryHarness) -> None:
-    """After a second disaster nobody may read that the cluster is recovered."""
-    past = read_recovery_outcome(world.plan.recovery_id, world.recovery_ports().journal)
+def test_past_recovery_is_shown_with_the_current_cluster_state(recovered: RecoveryHarness) -> None:
+    """After a second disaster, the page must not report that the cluster is recovered."""
+    past = read_recovery_outcome(recovered.plan.recovery_id, recovered.recovery_ports().journal)
     assert past.report.ended_at is not None
 
-    said = shown(
+    output = render(
         past_recovery_page(
-            past, CurrentClusterState.of(world.assessment()), now=past.report.ended_at + timedelta(days=3)
+            past, CurrentClusterState.of(recovered.assessment()), now=past.report.ended_at + timedelta(days=3)
         )
     )
 
-    assert all(words in said for words in ("3d ago", "quorum is permanently lost", "  etcd-dr recover run\n"))
-    assert "recovered and verified" not in said
+    assert "3d ago" in output
+    assert "quorum is permanently lost" in output
+    assert "  etcd-dr recover run\n" in output
+    assert "recovered and verified" not in output
 
 
-def test_cluster_that_began_anew_without_its_data_is_not_well(world: RecoveryHarness) -> None:
-    held = replace(world.assessment(), quorum=QuorumStatus.HELD)
+def test_cluster_with_quorum_and_a_revision_regression_is_down(recovered: RecoveryHarness) -> None:
+    with_quorum = replace(recovered.assessment(), quorum=QuorumStatus.HELD)
 
-    assert CurrentClusterState.of(held).is_healthy
+    assert CurrentClusterState.of(with_quorum).is_healthy
     assert CurrentClusterState.of(
-        replace(held, regression=RevisionRegression("the store has more", "what was written", 5))
+        replace(with_quorum, regression=RevisionRegression("the store has more", "the new writes", 5))
     ).is_down
 
 
-def test_refused_plan_is_not_told_as_taken_back(tmp_path: Path) -> None:
-    world, out = RecoveryHarness(tmp_path), io.StringIO()
-    page = RecoveryProgressPrinter(Screen(out), world.plan)
-    world.keep_data_of("cp1")
+def test_stale_plan_prints_no_undo_progress(recovery: RecoveryHarness) -> None:
+    out = io.StringIO()
+    printer = RecoveryProgressPrinter(Screen(out), recovery.plan)
+    recovery.keep_data_of("cp1")
 
     with pytest.raises(PlanStale):
-        world.run(on_entry=page.show)
+        recovery.run(on_entry=printer.show)
 
     assert out.getvalue() == ""
 
 
-def test_recovery_that_is_under_way_is_told_before_anybody_plans_another(world: RecoveryHarness) -> None:
+def test_assessment_reports_a_recovery_in_progress(recovered: RecoveryHarness) -> None:
     stored = '{"version":1,"recovery_id":"r1","by":"me@there","place":"/x","since":"2026-01-01T00:00:00Z"}'
 
-    said = " ".join(shown(assessment_page(world.assessment(), RecoveryLock.model_validate_json(stored))).split())
+    output = " ".join(render(assessment_page(recovered.assessment(), RecoveryLock.model_validate_json(stored))).split())
 
-    assert "me@there" in said
-    assert "etcd-dr recover resume r1" in said
-
-
-def test_talos_derived_identity_is_not_called_etcds_own(world: RecoveryHarness) -> None:
-    assessment = replace(world.assessment(), platform="talos", cluster_id=0xABC)
-
-    said = shown(assessment_page(assessment, None, verbose=True))
-
-    assert f"{assessment.cluster_id_label} abc" in said
-    assert replace(assessment, platform="systemd").cluster_id_label not in said
+    assert "me@there" in output
+    assert "etcd-dr recover resume r1" in output
 
 
-def test_node_that_the_member_list_does_not_know_is_not_called_a_learner(world: RecoveryHarness) -> None:
-    first, *others = world.assessment().members
-    stranger = replace(first, name="cp9", node="cp9", id=None, is_voter=False)
+def test_derived_cluster_id_on_talos_has_its_own_label(recovered: RecoveryHarness) -> None:
+    assessment = replace(recovered.assessment(), platform="talos", cluster_id=0xABC)
 
-    said = shown(assessment_page(replace(world.assessment(), members=(stranger, *others)), None))
+    output = render(assessment_page(assessment, None, verbose=True))
 
-    [row] = [line for line in said.splitlines() if line.startswith("cp9 ")]
-    assert (", not a member" in row, "learner" in row) == (True, False)
+    assert f"{assessment.cluster_id_label} abc" in output
+    assert replace(assessment, platform="systemd").cluster_id_label not in output
 
 
-def test_documents_have_the_documented_keys(world: RecoveryHarness) -> None:
-    found = RecoveryStatusDocument.of(
-        read_recovery(world.plan.recovery_id, world.recovery_ports().journal, archive=world.archive)
+def test_node_that_is_not_a_member_is_not_shown_as_a_learner(recovered: RecoveryHarness) -> None:
+    first, *others = recovered.assessment().members
+    non_member = replace(first, name="cp9", node="cp9", id=None, is_voter=False)
+
+    output = render(assessment_page(replace(recovered.assessment(), members=(non_member, *others)), None))
+
+    [row] = [line for line in output.splitlines() if line.startswith("cp9 ")]
+    assert ", not a member" in row
+    assert "learner" not in row
+
+
+def test_documents_have_the_documented_keys(recovered: RecoveryHarness) -> None:
+    status = RecoveryStatusDocument.of(
+        read_recovery(recovered.plan.recovery_id, recovered.recovery_ports().journal, archive=recovered.archive)
     ).to_dict()
 
-    assert AssessmentDocument.of(world.assessment(), ()).to_dict().keys() == examples()["recover assess"].keys()
-    assert found.keys() == examples()["recover status"]["recoveries"][0].keys()
-    assert {"id", "title", "node", "standing", "seconds", "detail"} == set(found["steps"][0])
+    assert AssessmentDocument.of(recovered.assessment(), ()).to_dict().keys() == examples()["recover assess"].keys()
+    assert status.keys() == examples()["recover status"]["recoveries"][0].keys()
+    assert {"id", "title", "node", "standing", "seconds", "detail"} == set(status["steps"][0])
 
 
-def test_ways_that_can_be_taken_come_first_with_their_commands() -> None:
-    """At 3 a.m. "not possible" is believed: it stands only where no word helps, in one line."""
-    closed = Candidate(way=RecoveryMethod.RESTORE, summary="restore it", obstacle="there is no snapshot", loss=NO_LOSS)
-    needs_word = Candidate(
+def test_possible_methods_are_listed_first_with_their_commands() -> None:
+    """Users take "cannot be used" literally, so that list has only methods that no option can enable."""
+    impossible = Candidate(
+        way=RecoveryMethod.RESTORE, summary="restore it", obstacle="there is no snapshot", loss=NO_LOSS
+    )
+    needs_option = Candidate(
         way=RecoveryMethod.START,
         summary="start them",
         loss=NO_LOSS,
         needs=("--intact cp2",),
-        because=("cp2 cannot be seen",),
+        because=("cp2 is unreachable",),
     )
 
-    said = shown(candidate_page((needs_word, closed))).splitlines()
-    assert any(line.endswith(needs_word.because[0]) for line in said)
-    assert any(line.endswith("etcd-dr recover plan --method start --intact cp2") for line in said)
-    assert said[-2:] == ["Methods that cannot be used:", "- restore a snapshot: there is no snapshot"]
+    output = render(candidate_page((needs_option, impossible))).splitlines()
+    assert any(line.endswith(needs_option.because[0]) for line in output)
+    assert any(line.endswith("etcd-dr recover plan --method start --intact cp2") for line in output)
+    assert output[-2:] == ["Methods that cannot be used:", "- restore a snapshot: there is no snapshot"]
 
 
-def test_json_keeps_the_values_that_programs_match(world: RecoveryHarness) -> None:
+def test_json_keeps_the_values_that_programs_match(recovered: RecoveryHarness) -> None:
     needs = ("--method replace --member cp2", "--lost cp3")
     candidate = Candidate(way=RecoveryMethod.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
 
-    document: dict[str, Any] = AssessmentDocument.of(world.assessment(), [candidate]).to_dict()
-    page = shown(candidate_block(candidate, number=1))
+    document: dict[str, Any] = AssessmentDocument.of(recovered.assessment(), [candidate]).to_dict()
+    page = render(candidate_block(candidate, number=1))
 
     assert document["candidates"][0]["needs"] == ["--way replace --member cp2", "--lost cp3"]
     assert document["candidates"][0]["loss"]["text"] == "nothing"
@@ -194,38 +204,38 @@ def test_json_keeps_the_values_that_programs_match(world: RecoveryHarness) -> No
     assert "--method replace --member cp2" in page
 
 
-def test_loss_is_said_first_and_each_number_once() -> None:
+def test_loss_description_starts_with_the_lost_writes_and_repeats_no_number() -> None:
     """`It loses: everything until 18:59 is there` was read as losing everything."""
-    told = Loss(seconds=8.2, revisions=3, text="the last 9 s of writes before the failure")
+    loss = Loss(seconds=8.2, revisions=3, text="the last 9 s of writes before the failure")
 
-    assert describe_loss(told) == f"{told.text} (total: 3 revisions)"
+    assert describe_loss(loss) == f"{loss.text} (total: 3 revisions)"
     assert describe_loss(NO_LOSS) == "none"
 
 
-def test_what_is_the_same_on_several_nodes_is_said_once() -> None:
-    told = ["cp1: say so: --lost cp1", "cp2: say so: --lost cp2", "cp3: something else"]
+def test_merges_texts_that_differ_only_in_the_member_name() -> None:
+    texts = ["cp1: specify: --lost cp1", "cp2: specify: --lost cp2", "cp3: other text"]
 
-    assert [*merge_similar(told, placeholder="MEMBER")] == ["cp1, cp2: say so: --lost MEMBER", "cp3: something else"]
-    assert [*merge_similar(told[:1], placeholder="MEMBER")] == told[:1]
-
-
-def test_doing_nothing_has_no_measured_time() -> None:
-    """`about 0.0s, from measured rates` is a number that nobody has measured."""
-    way = Candidate(way=RecoveryMethod.NOTHING, summary="leave it alone", loss=NO_LOSS, expected_seconds=0.0)
-
-    assert "estimated time:" not in shown(candidate_block(way, number=1))
+    assert [*merge_similar(texts, placeholder="MEMBER")] == ["cp1, cp2: specify: --lost MEMBER", "cp3: other text"]
+    assert [*merge_similar(texts[:1], placeholder="MEMBER")] == texts[:1]
 
 
-def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
-    """Else it would make another plan. A snapshot is named by its id: another may be the newest a minute later."""
-    said = parse_plan_choice(RecoveryPlanOptions(at="2026-12-21T10:42:13Z", roll_back=True, lost=["cp 2"]))
+def test_doing_nothing_has_no_time_estimate() -> None:
+    """`about 0.0s, from measured rates` would claim a measurement that was never made."""
+    candidate = Candidate(way=RecoveryMethod.NOTHING, summary="leave it alone", loss=NO_LOSS, expected_seconds=0.0)
+
+    assert "estimated time:" not in render(candidate_block(candidate, number=1))
+
+
+def test_run_command_repeats_the_options_that_selected_the_plan() -> None:
+    """Other options would create another plan. The snapshot is specified by ID, because a newer one may appear."""
+    point_in_time = parse_plan_choice(RecoveryPlanOptions(at="2026-12-21T10:42:13Z", roll_back=True, lost=["cp 2"]))
     member = parse_plan_choice(RecoveryPlanOptions(way=RecoveryMethod.REBUILD, member="cp3"))
     restores = Candidate(
         way=RecoveryMethod.RESTORE, target="2026-12-21T104000Z-00000000000a", summary="restore it", loss=NO_LOSS
     )
     rebuilds = restores.model_copy(update={"way": RecoveryMethod.REBUILD, "target": "cp3"})
 
-    assert format_plan_flags(said, restores) == " --at 2026-12-21T10:42:13Z --roll-back --lost 'cp 2'"
+    assert format_plan_flags(point_in_time, restores) == " --at 2026-12-21T10:42:13Z --roll-back --lost 'cp 2'"
     assert format_plan_flags(member, rebuilds) == " --method rebuild --member cp3"
     assert format_plan_flags(parse_plan_choice(RecoveryPlanOptions()), rebuilds) == ""
     for choice in (
@@ -235,40 +245,76 @@ def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
         assert format_plan_flags(parse_plan_choice(choice), restores) == f" --snapshot {restores.target} --roll-back"
 
 
-@pytest.mark.parametrize(
-    ("setup", "headline"),
-    [
-        ("save", "the cluster has quorum"),
-        ("wipe cp3", "the cluster has quorum, but cp3 needs attention"),
-        ("save revision=5000", "DATA LOSS: the cluster is running, but data that it previously stored is missing"),
-        (
-            "save revision=5000; stop all",
-            "DATA LOSS: quorum is lost, and starting the members will not recover all of the cluster's data",
-        ),
-        (
-            "stop cp2; data cp2 revision=5000",
-            "POSSIBLE DATA LOSS: the running cluster may be missing data that is stored on cp2",
-        ),
-        ("wipe cp1 cp2", "quorum is permanently lost"),
-    ],
-)
-def test_assessment_starts_with_the_most_important_fact(setup: str, headline: str) -> None:
-    assessment = bend(PlanningHarness(), setup).assess().assessment
-
-    assert shown(assessment_page(assessment)).splitlines()[0] == f"prod: {headline}"
+def headline(planning: PlanningHarness) -> str:
+    return render(assessment_page(planning.observe().assessment)).splitlines()[0]
 
 
-@pytest.mark.parametrize("setup", ["save revision=5000", "stop cp2; data cp2 revision=5000"])
-def test_current_status_starts_with_missing_data(setup: str) -> None:
-    present = CurrentClusterState.of(bend(PlanningHarness(), setup).assess().assessment)
+def test_headline_reports_quorum(planning: PlanningHarness) -> None:
+    planning.save_snapshot()
 
-    assert "DATA LOSS" in shown(current_status_lines("prod", present)).splitlines()[0]
+    assert headline(planning) == ("prod: the cluster has quorum")
 
 
-def test_commands_in_the_assessment_get_the_options_of_the_run() -> None:
-    assessment = bend(PlanningHarness(), "lose_node cp1 cp2").assess().assessment
+def test_headline_reports_a_member_that_needs_attention(planning: PlanningHarness) -> None:
+    planning.wipe("cp3")
 
-    page = shown(complete_hints(assessment_page(assessment), HintCompleter({"config": "dr.yaml"}).complete))
+    assert headline(planning) == ("prod: the cluster has quorum, but cp3 needs attention")
+
+
+def test_headline_reports_data_loss_in_a_running_cluster(planning: PlanningHarness) -> None:
+    planning.save_snapshot(revision=5000)
+
+    assert headline(planning) == (
+        "prod: DATA LOSS: the cluster is running, but data that it previously stored is missing"
+    )
+
+
+def test_headline_reports_data_loss_in_a_stopped_cluster(planning: PlanningHarness) -> None:
+    planning.save_snapshot(revision=5000)
+    planning.stop("cp1", "cp2", "cp3")
+
+    assert headline(planning) == (
+        "prod: DATA LOSS: quorum is lost, and starting the members will not recover all of the cluster's data"
+    )
+
+
+def test_headline_reports_possible_data_loss_if_a_stopped_member_is_ahead(planning: PlanningHarness) -> None:
+    planning.stop("cp2")
+    planning.update_data("cp2", revision=5000)
+
+    assert headline(planning) == (
+        "prod: POSSIBLE DATA LOSS: the running cluster may be missing data that is stored on cp2"
+    )
+
+
+def test_headline_reports_a_permanent_loss_of_quorum(planning: PlanningHarness) -> None:
+    planning.wipe("cp1", "cp2")
+
+    assert headline(planning) == ("prod: quorum is permanently lost")
+
+
+def test_current_status_starts_with_data_loss_if_a_snapshot_is_ahead(planning: PlanningHarness) -> None:
+    planning.save_snapshot(revision=5000)
+
+    state = CurrentClusterState.of(planning.observe().assessment)
+
+    assert "DATA LOSS" in render(current_status_lines("prod", state)).splitlines()[0]
+
+
+def test_current_status_starts_with_data_loss_if_a_stopped_member_is_ahead(planning: PlanningHarness) -> None:
+    planning.stop("cp2")
+    planning.update_data("cp2", revision=5000)
+
+    state = CurrentClusterState.of(planning.observe().assessment)
+
+    assert "DATA LOSS" in render(current_status_lines("prod", state)).splitlines()[0]
+
+
+def test_commands_in_the_assessment_get_the_options_of_the_run(planning: PlanningHarness) -> None:
+    planning.power_off("cp1", "cp2")
+    assessment = planning.observe().assessment
+
+    page = render(complete_hints(assessment_page(assessment), HintCompleter({"config": "dr.yaml"}).complete))
 
     assert "etcd-dr doctor --config dr.yaml\n" in page
 
@@ -279,22 +325,22 @@ def test_texts_without_a_name_are_not_merged() -> None:
     assert [*merge_similar(steps)] == steps
 
 
-def test_manual_step_of_an_earlier_release_keeps_its_command_on_one_line(world: RecoveryHarness) -> None:
+def test_manual_step_of_an_earlier_release_keeps_its_command_on_one_line(recovered: RecoveryHarness) -> None:
     instruction = "start etcd: systemctl start --no-block etcd || systemctl restart --no-block kubelet"
     step = ManualStep(
         id="01-by-hand-cp1", phase=0, node="cp1", title="by hand on cp1: start etcd", instruction=instruction
     )
-    plan = world.plan.model_copy(update={"steps": (step,)})
+    plan = recovered.plan.model_copy(update={"steps": (step,)})
     started = JournalEntry(
         recovery_id=plan.recovery_id, number=1, at=plan.made_at, kind=EntryKind.INTENT, step=step.id, detail=step.title
     )
     prompt = io.StringIO()
-    questions = Prompter(
-        io.StringIO("done\n"), Screen(prompt, columns=40), subject="prod", cancellation=world.cancellation
+    prompter = Prompter(
+        io.StringIO("done\n"), Screen(prompt, columns=40), subject="prod", cancellation=recovered.cancellation
     )
 
-    assert questions.confirm_manual_step(step)
+    assert prompter.confirm_manual_step(step)
     assert instruction in prompt.getvalue()
-    assert f"Waiting for a manual step on cp1:\n  {instruction}\n" in shown(
+    assert f"Waiting for a manual step on cp1:\n  {instruction}\n" in render(
         status_page(RecoveryStatus.of(plan, [started]), now=plan.made_at)
     )

@@ -6,21 +6,51 @@ The examples are the same in every run, because the hypothesis profile in confte
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
-from functools import partial
+from enum import Enum, auto
 from itertools import count
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from builders.planning import CLUSTER_ID, PlanningHarness
-from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness
+from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
+from etcd_dr.domain.snapshots.selection import parse_selector
 
-MEMBERS = ("cp1", "cp2", "cp3")
 BOOTSTRAP_ENTRIES = 8
 """The raft entries of a new log before its first write."""
-Event = tuple[str, int]
+
+
+@dataclass(frozen=True)
+class Write:
+    revisions: int
+
+
+@dataclass(frozen=True)
+class SaveSnapshot:
+    pass
+
+
+@dataclass(frozen=True)
+class Restore:
+    snapshot_index: int
+
+
+@dataclass(frozen=True)
+class BootstrapEmpty:
+    pass
+
+
+Event = Write | SaveSnapshot | Restore | BootstrapEmpty
+
+
+class MemberState(Enum):
+    RUNNING = auto()
+    STOPPED = auto()
+    LAGGING = auto()
+    WIPED = auto()
+    OUTDATED = auto()
+    """Stopped, with the data from before the last restore or bootstrap."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +68,7 @@ class Database:
 class Model:
     """The true history of a cluster. `expected` has the acknowledged writes that no restore discarded on purpose."""
 
-    world: PlanningHarness = field(default_factory=PlanningHarness)
+    planning: PlanningHarness = field(default_factory=PlanningHarness)
     current: Database = field(default_factory=Database)
     lagging: Database = field(default_factory=Database)
     previous: Database | None = None
@@ -49,21 +79,22 @@ class Model:
     members: dict[str, Database] = field(default_factory=dict)
 
     def replay(self, events: list[Event]) -> None:
-        write_ids, cluster_ids = count(), [CLUSTER_ID]
-        for hours_ago, (kind, number) in zip(range(len(events), 0, -1), events, strict=True):
-            if kind == "write":
-                self._write(frozenset(next(write_ids) for _ in range(number)))
-            elif kind == "snapshot":
+        write_ids = count()
+        cluster_ids = [CLUSTER_ID]
+        for hours_ago, event in zip(range(len(events), 0, -1), events, strict=True):
+            if isinstance(event, Write):
+                self._write(frozenset(next(write_ids) for _ in range(event.revisions)))
+            elif isinstance(event, SaveSnapshot):
                 self._save(hours_ago)
-            elif kind == "bootstrap":
+            elif isinstance(event, BootstrapEmpty):
                 self._replace_cluster(Database(created_hours_ago=hours_ago))
             elif self.snapshots:
-                source = list(self.snapshots.values())[number % len(self.snapshots)]
+                source = list(self.snapshots.values())[event.snapshot_index % len(self.snapshots)]
                 cluster_ids.append(0xA00 + hours_ago)
-                bumped = max(each.revision for each in (self.current, *self.snapshots.values())) + MIN_BUMP
+                bumped = max(data.revision for data in (self.current, *self.snapshots.values())) + MIN_BUMP
                 self._replace_cluster(Database(cluster_ids[-1], bumped, BOOTSTRAP_ENTRIES, source.writes, hours_ago))
                 self.expected = source.writes
-        self.world.marker_knows(*cluster_ids)
+        self.planning.register_cluster_ids(*cluster_ids)
 
     def _write(self, writes: frozenset[int]) -> None:
         self.lagging = before = self.current
@@ -77,7 +108,7 @@ class Model:
 
     def _save(self, hours_ago: int) -> None:
         data = self.current
-        snapshot_id = self.world.save(
+        snapshot_id = self.planning.save_snapshot(
             hours_ago=hours_ago,
             cluster_id=data.cluster_id,
             revision=data.revision,
@@ -88,24 +119,26 @@ class Model:
         self.lost_before[snapshot_id] = self.expected - data.writes
 
     def _replace_cluster(self, database: Database) -> None:
-        self.previous, self.current, self.lagging = self.current, database, database
+        self.previous = self.current
+        self.current = database
+        self.lagging = database
 
-    def leave_members(self, states: tuple[str, ...]) -> None:
+    def set_member_states(self, states: tuple[MemberState, ...]) -> None:
         """Put each member into its state at the time of the assessment."""
-        world = self.world
-        world.cluster.cluster_id = self.current.cluster_id
-        for name, state in zip(MEMBERS, states, strict=True):
-            if state == "wiped":
-                world.wipe(name)
+        planning = self.planning
+        planning.cluster.cluster_id = self.current.cluster_id
+        for name, state in zip(ALL_MEMBERS, states, strict=True):
+            if state is MemberState.WIPED:
+                planning.wipe(name)
                 continue
-            data = {"lagging": self.lagging, "left behind": self.previous or self.lagging}.get(state, self.current)
+            stale_data = {MemberState.LAGGING: self.lagging, MemberState.OUTDATED: self.previous or self.lagging}
+            data = stale_data.get(state, self.current)
             self.members[name] = data
-            world.member(name, revision=data.revision, raft_index=data.entries, raft_applied_index=data.entries)
-            world.data(name, cluster_id=data.cluster_id, revision=data.revision, entries=data.entries)
-            if state != "running":
-                world.stop(name)
-            node, created_at = world.plane.node(name), world.clock.now() - timedelta(hours=data.created_hours_ago)
-            node._data_sight = partial(replace, node._data_sight(), created_at=created_at)
+            planning.set_progress(name, revision=data.revision, raft_index=data.entries)
+            planning.update_data(name, cluster_id=data.cluster_id)
+            if state is not MemberState.RUNNING:
+                planning.stop(name)
+            planning.set_data_age(name, minutes=60 * data.created_hours_ago)
 
     def true_loss(self, method: Candidate) -> int:
         if method.way is RecoveryMethod.RESTORE:
@@ -116,32 +149,42 @@ class Model:
         return len((self.expected & replaced.writes) - self.current.writes)
 
 
-WRITE = st.tuples(st.just("write"), st.integers(1, 400))
-SNAPSHOT = st.just(("snapshot", 0))
-RESTART = st.tuples(st.sampled_from(["restore", "bootstrap"]), st.integers(0, 3))
-HISTORIES = st.lists(st.one_of(WRITE, WRITE, SNAPSHOT, RESTART), max_size=10)
-STATE = st.sampled_from(["running", "stopped", "lagging", "wiped", "left behind"])
-STATES = st.tuples(st.just("running"), st.just("running"), STATE) | st.tuples(STATE, STATE, STATE)
-RUNNING = ("running",) * 3
+WRITE = st.builds(Write, st.integers(1, 400))
+SNAPSHOT = st.just(SaveSnapshot())
+RESTART = st.builds(Restore, st.integers(0, 3)) | st.just(BootstrapEmpty())
+# Choosing a strategy first keeps the weights, which st.one_of would flatten.
+EVENT = st.sampled_from([WRITE, WRITE, SNAPSHOT, RESTART]).flatmap(lambda strategy: strategy)
+HISTORIES = st.lists(EVENT, max_size=10)
+STATE = st.sampled_from(MemberState)
+STATES = st.tuples(st.just(MemberState.RUNNING), st.just(MemberState.RUNNING), STATE) | st.tuples(STATE, STATE, STATE)
+ALL_RUNNING = (MemberState.RUNNING,) * 3
+
+
+def roll_back_to(snapshot_id: str) -> PlanOptions:
+    return PlanOptions(method=RecoveryMethod.RESTORE, selector=parse_selector(snapshot_id), roll_back=True)
 
 
 @settings(max_examples=100)
 @given(first_writes=WRITE, history=HISTORIES, states=STATES)
-@example(("write", 300), [("bootstrap", 0), ("write", 60)], RUNNING)
-@example(("write", 300), [("bootstrap", 0), ("write", 400)], RUNNING)
-@example(("write", 300), [("restore", 0), ("write", 50), ("bootstrap", 0)], ("running", "running", "left behind"))
+@example(Write(300), [BootstrapEmpty(), Write(60)], ALL_RUNNING)
+@example(Write(300), [BootstrapEmpty(), Write(400)], ALL_RUNNING)
+@example(
+    Write(300),
+    [Restore(0), Write(50), BootstrapEmpty()],
+    (MemberState.RUNNING, MemberState.RUNNING, MemberState.OUTDATED),
+)
+@example(Write(300), [BootstrapEmpty(), SaveSnapshot(), Restore(0), SaveSnapshot()], ALL_RUNNING)
 def test_reported_loss_is_unknown_or_not_below_the_true_loss(
-    first_writes: Event, history: list[Event], states: tuple[str, ...]
+    first_writes: Event, history: list[Event], states: tuple[MemberState, ...]
 ) -> None:
     model = Model()
-    model.replay([first_writes, ("snapshot", 0), *history])
-    model.leave_members(states)
-    survey = model.world.assess()
+    model.replay([first_writes, SaveSnapshot(), *history])
+    model.set_member_states(states)
 
-    methods = list(model.world.propose(survey))
+    result = model.planning.assess()
+    methods = list(result.candidates)
     for snapshot_id in model.snapshots:
-        model.world.ask("restore", snapshot=snapshot_id, roll_back=True)
-        methods += model.world.propose(survey)
+        methods += result.with_options(roll_back_to(snapshot_id)).candidates
 
     for method in methods:
         if method.is_possible and method.way in (
@@ -155,10 +198,10 @@ def test_reported_loss_is_unknown_or_not_below_the_true_loss(
 @given(history=st.lists(WRITE | SNAPSHOT, max_size=6))
 def test_loss_is_exact_for_a_running_cluster_with_one_history(history: list[Event]) -> None:
     model = Model()
-    model.replay([("write", 10), ("snapshot", 0), *history])
-    model.leave_members(RUNNING)
-    model.world.ask("restore", snapshot="S1", roll_back=True)
+    model.replay([Write(10), SaveSnapshot(), *history])
+    model.set_member_states(ALL_RUNNING)
+    oldest_id = next(iter(model.snapshots))
 
-    method = model.world.plan().chosen
+    method = model.planning.plan(roll_back_to(oldest_id)).chosen
 
     assert method.loss.revisions == model.true_loss(method)

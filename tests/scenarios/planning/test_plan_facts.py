@@ -1,0 +1,71 @@
+"""The facts that a plan records, and the changes that make a plan stale."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from builders.planning import ALL_MEMBERS, PlanningHarness
+from etcd_dr.domain.recovery.candidate import PlanOptions
+from etcd_dr.domain.recovery.journal import parse_plan_file, plan_document
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.snapshots.selection import parse_selector
+from etcd_dr.errors import SnapshotNotVouched
+from etcd_dr.workflows.recovery.plan import current_plan_facts
+from fakes.signers import Person
+
+
+@pytest.fixture
+def restore_plan(planning: PlanningHarness) -> Plan:
+    planning.save_snapshot(hours_ago=2)
+    planning.wipe(*ALL_MEMBERS)
+    return planning.plan()
+
+
+def changes_since(plan: Plan, planning: PlanningHarness) -> tuple[str, ...]:
+    return plan.facts.describe_changes(current_plan_facts(plan, planning.observe()))
+
+
+def test_elapsed_time_and_a_newer_snapshot_do_not_make_a_plan_stale(
+    planning: PlanningHarness, restore_plan: Plan
+) -> None:
+    planning.clock.advance(600)
+    planning.save_snapshot()
+
+    assert changes_since(restore_plan, planning) == ()
+
+
+def test_plan_is_stale_if_its_snapshot_is_deleted(planning: PlanningHarness, restore_plan: Plan) -> None:
+    snapshot_id = restore_plan.chosen.target
+    planning.save_snapshot()
+    for key in list(planning.store.keys):
+        if snapshot_id in key:
+            planning.store.delete(key)
+
+    assert any(snapshot_id in change for change in changes_since(restore_plan, planning))
+
+
+def test_plan_is_stale_if_a_wiped_member_responds_again(planning: PlanningHarness, restore_plan: Plan) -> None:
+    planning.member("cp1").start()
+
+    assert any("cp1" in change and "wiped" in change for change in changes_since(restore_plan, planning))
+
+
+def test_plan_records_the_unsigned_snapshot_that_the_user_trusted(planning: PlanningHarness, tmp_path: Path) -> None:
+    """Readers of the plan see the decision, and the assessment before the run still finds the snapshot."""
+    snapshot_id = planning.save_snapshot()
+    planning.wipe(*ALL_MEMBERS)
+    owner = Person(tmp_path, "owner")
+    planning.store.signatures = owner.signatures(trusting=[owner])
+    selector = parse_selector(snapshot_id)
+
+    with pytest.raises(SnapshotNotVouched):
+        planning.plan(PlanOptions(selector=selector))
+    plan = planning.plan(PlanOptions(selector=selector, trust_unsigned=(snapshot_id,)))
+
+    assert plan.trusted_unsigned == (snapshot_id,)
+    assert parse_plan_file(json.dumps(plan_document(plan)).encode(), subject="plan.json") == plan
+    assert current_plan_facts(plan, planning.observe(trust_unsigned=plan.trusted_unsigned)).snapshot_id == snapshot_id
+    assert current_plan_facts(plan, planning.observe()).snapshot_id == ""
