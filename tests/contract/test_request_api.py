@@ -1,4 +1,4 @@
-"""The Kubernetes API and the fake keep the contract of the port; our definitions have room for all of it."""
+"""The RequestApi contract for the Kubernetes adapter and the fake, and the CRD schemas that the adapter relies on."""
 
 from __future__ import annotations
 
@@ -39,135 +39,161 @@ from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.snapshots.verification import DrillCheck, DrillRecord, VerificationLevel, VerificationResult
 from etcd_dr.errors import Failure, ResourceConflict, ResourceMissing
 from etcd_dr.ports.operator import RequestApi
-from fakes.catalog import catalog_of, snapshot, with_proof
+from fakes.catalog import (
+    catalog_of,
+    snapshot,
+    with_manifest,
+    with_proof,
+)
 from fakes.clock import MORNING, FakeClock
 from fakes.request_api import FakeRequestApi
-from fakes.shorthand import changed
 from real.kube_site import make_site
 
 SNAPSHOT = snapshot("2026-08-20 03:00")
-NOW, DRILL = RequestKind.SNAPSHOT, RequestKind.DRILL
-FAILURE = Failure("etcd.no_usable_member", "none answers", "Look at them with: etcd-dr health")
+FAILURE = Failure("etcd.no_usable_member", "no member responds", "Check the members: etcd-dr health")
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
-    """The API as the operator has it, and as a user has."""
+class Clients:
+    """API clients with the permissions of the operator (`api`) and of a user (`user_api`)."""
 
     api: RequestApi
-    by_hand: RequestApi
+    user_api: RequestApi
 
-    def create(self, name: str = "now", kind: RequestKind = NOW, **options: Any) -> RequestResource:
-        return self.by_hand.create(RequestSpec(kind, "prod", name, **options))
+    def create(self, name: str = "now", kind: RequestKind = RequestKind.SNAPSHOT, **options: Any) -> RequestResource:
+        return self.user_api.create(RequestSpec(kind, "prod", name, **options))
 
 
 @pytest.fixture(scope="module", params=["fake", pytest.param("kubernetes", marks=pytest.mark.slow)])
-def shared_place(request: pytest.FixtureRequest) -> Iterator[Place]:
+def shared_clients(request: pytest.FixtureRequest) -> Iterator[Clients]:
     if request.param == "fake":
-        yield Place(fake := FakeRequestApi(FakeClock()), fake)
+        yield Clients(fake := FakeRequestApi(FakeClock()), fake)
         return
     server, stock_program = map(request.getfixturevalue, ("kube_apiserver", "stock_program"))
     site = make_site(server, server.make_namespace("contract-of-requests"), stock_program=stock_program)
     with closing(site.admin), closing(site.account):
-        yield Place(
+        yield Clients(
             *(KubernetesRequestApi(api, now=lambda: MORNING, holder="here") for api in (site.account, site.admin))
         )
 
 
 @pytest.fixture
-def place(shared_place: Place) -> Place:
-    for each in (*shared_place.api.list(NOW).requests, *shared_place.api.list(DRILL).requests):
-        shared_place.by_hand.delete(each)
-    return shared_place
+def clients(shared_clients: Clients) -> Clients:
+    for resource in (
+        *shared_clients.api.list(RequestKind.SNAPSHOT).requests,
+        *shared_clients.api.list(RequestKind.DRILL).requests,
+    ):
+        shared_clients.user_api.delete(resource)
+    return shared_clients
 
 
-def drill_answer(request: RequestResource) -> RequestStatus:
-    proof = with_proof(
+def failed_drill_status(request: RequestResource) -> RequestStatus:
+    verification = with_proof(
         SNAPSHOT, VerificationLevel.RESTORABLE, VerificationResult.FAILED, detail="hash differs"
     ).verifications[-1]
     checks = (DrillCheck("hash", "1 is not 2", passed=False), DrillCheck("keys", "same", passed=True))
     record = DrillRecord(phases={}, rto_seconds=12.5, objective_seconds=20.0)
-    return drill_completed_status(request, SNAPSHOT, verification=proof, record=record, checks=checks, at=MORNING)
+    return drill_completed_status(
+        request, SNAPSHOT, verification=verification, record=record, checks=checks, at=MORNING
+    )
 
 
-def test_request_is_seen_as_it_was_left_and_takes_a_long_word_beside_it(place: Place) -> None:
-    left = place.create(note="why", wants_pin=True, ttl=timedelta(hours=1))
+def test_lists_a_created_request_and_accepts_a_long_event_message(clients: Clients) -> None:
+    created = clients.create(note="why", wants_pin=True, ttl=timedelta(hours=1))
 
-    assert (place.api.list(NOW).requests, place.api.list(DRILL).requests) == ((left,), ())
-    assert (left.cluster, left.note, left.wants_pin, left.ttl) == ("prod", "why", True, timedelta(hours=1))
-    assert (left.phase, left.is_record, bool(left.malformed)) == (None, False, False)
-    place.api.create_event(left, severity="Warning", reason="Failed", message="x" * 5000)
+    assert clients.api.list(RequestKind.SNAPSHOT).requests == (created,)
+    assert clients.api.list(RequestKind.DRILL).requests == ()
+    assert created.cluster == "prod"
+    assert created.note == "why"
+    assert created.wants_pin
+    assert created.ttl == timedelta(hours=1)
+    assert created.phase is None
+    assert not created.is_record
+    assert not created.malformed
+    clients.api.create_event(created, severity="Warning", reason="Failed", message="x" * 5000)
 
 
-def test_name_is_found_for_a_request_without_one_and_none_is_given_twice(place: Place) -> None:
-    first, second = place.create(""), place.create("")
+def test_generates_unique_names_and_rejects_duplicates(clients: Clients) -> None:
+    first = clients.create("")
+    second = clients.create("")
 
     assert first.name != second.name
     with pytest.raises(ResourceConflict):
-        place.create(first.name)
+        clients.create(first.name)
 
 
-def test_of_two_claims_one_stands_and_each_status_is_read_back_and_takes_the_earlier_away(place: Place) -> None:
-    left = place.create()
-    claimed = place.api.update_status(left, running_status(claimed_by="first", at=MORNING))
+def test_status_update_replaces_the_status_and_rejects_a_stale_version(clients: Clients) -> None:
+    created = clients.create()
+    claimed = clients.api.update_status(created, running_status(claimed_by="first", at=MORNING))
     with pytest.raises(ResourceConflict):
-        place.api.update_status(left, running_status(claimed_by="second", at=MORNING))
-    assert place.api.get(left) == claimed
+        clients.api.update_status(created, running_status(claimed_by="second", at=MORNING))
+    assert clients.api.get(created) == claimed
 
-    done = place.api.update_status(claimed, snapshot_completed_status(claimed, SNAPSHOT, store="main", at=MORNING))
-    after = place.api.update_status(done, failed_status(done, FAILURE, at=MORNING))
+    completed = clients.api.update_status(
+        claimed, snapshot_completed_status(claimed, SNAPSHOT, store="main", at=MORNING)
+    )
+    failed = clients.api.update_status(completed, failed_status(completed, FAILURE, at=MORNING))
 
-    assert (claimed.phase, claimed.claimed_by, claimed.started_at) == (RequestPhase.RUNNING, "first", MORNING)
-    assert (done.phase, done.claimed_by, done.finished_at) == (RequestPhase.COMPLETED, "first", MORNING)
-    assert done.result == build_snapshot_result(SNAPSHOT, store="main")
-    assert (after.phase, after.result, after.failure) == (RequestPhase.FAILED, None, FAILURE)
+    assert claimed.phase == RequestPhase.RUNNING
+    assert claimed.claimed_by == "first"
+    assert claimed.started_at == MORNING
+    assert completed.phase == RequestPhase.COMPLETED
+    assert completed.claimed_by == "first"
+    assert completed.finished_at == MORNING
+    assert completed.result == build_snapshot_result(SNAPSHOT, store="main")
+    assert failed.phase == RequestPhase.FAILED
+    assert failed.result is None
+    assert failed.failure == FAILURE
 
 
-def test_answer_of_a_drill_is_read_back_as_it_was_written(place: Place) -> None:
-    left = place.create("rehearsal", DRILL, selector="latest-verified")
+def test_drill_status_round_trips(clients: Clients) -> None:
+    created = clients.create("rehearsal", RequestKind.DRILL, selector="latest-verified")
 
-    done = place.api.update_status(left, status := drill_answer(left))
+    completed = clients.api.update_status(created, status := failed_drill_status(created))
 
-    assert (left.selector, done.result, done.phase) == ("latest-verified", status.result, RequestPhase.COMPLETED)
+    assert created.selector == "latest-verified"
+    assert completed.result == status.result
+    assert completed.phase == RequestPhase.COMPLETED
 
 
-def test_only_the_object_that_was_seen_is_removed(place: Place) -> None:
-    """One that was deleted and left anew under the same name stays."""
-    place.api.delete(left := place.create())
-    again, claim = place.create(), running_status(claimed_by="here", at=MORNING)
+def test_does_not_delete_a_recreated_resource_with_the_same_name(clients: Clients) -> None:
+    clients.api.delete(created := clients.create())
+    recreated = clients.create()
+    claim = running_status(claimed_by="here", at=MORNING)
 
     with pytest.raises(ResourceConflict):
-        place.api.delete(left)
-    assert place.api.get(again) == again
-    place.api.delete(again)
-    for use in (place.api.delete, place.api.get, lambda gone: place.api.update_status(gone, claim)):
+        clients.api.delete(created)
+    assert clients.api.get(recreated) == recreated
+    clients.api.delete(recreated)
+    for use in (clients.api.delete, clients.api.get, lambda deleted: clients.api.update_status(deleted, claim)):
         with pytest.raises(ResourceMissing):
-            use(again)
+            use(recreated)
 
 
-def test_record_keeps_its_caution_until_it_is_cleared(place: Place) -> None:
-    safety = changed(SNAPSHOT, labels={SAFETY_LABEL: "true"})
+def test_record_keeps_its_caution_until_it_is_cleared(clients: Clients) -> None:
+    safety = with_manifest(SNAPSHOT, labels={SAFETY_LABEL: "true"})
 
     cautions = []
     for catalog in (catalog_of(safety), catalog_of(SNAPSHOT)):
-        place.api.put_record("prod", str(SNAPSHOT.id), snapshot_record_status(SNAPSHOT, store="main", catalog=catalog))
-        [record] = place.api.list(RequestKind.SNAPSHOT).requests
+        clients.api.put_record(
+            "prod", str(SNAPSHOT.id), snapshot_record_status(SNAPSHOT, store="main", catalog=catalog)
+        )
+        [record] = clients.api.list(RequestKind.SNAPSHOT).requests
         cautions.append(record.result.caution)
 
     assert cautions == ["before-recovery", "none"]
 
 
-def test_a_record_is_made_corrected_and_otherwise_left_alone(place: Place) -> None:
-    """The same record put twice is one record; what changed in the store is shown."""
+def test_put_record_creates_one_record_and_updates_it_in_place(clients: Clients) -> None:
     damaged = SNAPSHOT.with_records(verifications=snapshot("2026-08-20 03:00", state="damaged").verifications)
 
     uids = set()
-    for shown in (SNAPSHOT, SNAPSHOT, damaged):
-        answer = build_snapshot_result(shown, store="main")
-        place.api.put_record("prod", answer.snapshot_id, snapshot_record_status(shown, store="main"))
-        [record] = place.api.list(RequestKind.SNAPSHOT).requests
+    for stored in (SNAPSHOT, SNAPSHOT, damaged):
+        result = build_snapshot_result(stored, store="main")
+        clients.api.put_record("prod", result.snapshot_id, snapshot_record_status(stored, store="main"))
+        [record] = clients.api.list(RequestKind.SNAPSHOT).requests
         uids.add(record.uid)
-        assert record.result == answer
+        assert record.result == result
 
     assert record.is_record
     assert record.phase is RequestPhase.COMPLETED
@@ -175,67 +201,77 @@ def test_a_record_is_made_corrected_and_otherwise_left_alone(place: Place) -> No
     assert len(uids) == 1
 
 
-def test_what_happens_is_told_in_order_from_a_version_on(place: Place) -> None:
-    """Nothing between a listing and its following is lost, and versions go on from there."""
-    place.create("before")
-    since = place.api.list(NOW).version
-    written = place.api.update_status(
-        place.create(), rejected_status(reason="UnknownCluster", message="no", at=MORNING)
+def test_watch_returns_changes_in_order_from_a_resource_version(clients: Clients) -> None:
+    """No change is lost between a list and a watch, and a watch can resume from any change."""
+    clients.create("before")
+    since = clients.api.list(RequestKind.SNAPSHOT).version
+    written = clients.api.update_status(
+        clients.create(), rejected_status(reason="UnknownCluster", message="no", at=MORNING)
     )
-    place.create("other-kind", DRILL)
-    place.api.delete(written)
+    clients.create("other-kind", RequestKind.DRILL)
+    clients.api.delete(written)
 
-    def first(count: int, since: str) -> list[Any]:
-        with place.api.watch(NOW, since=since, seconds=60) as watch:
-            return list(islice((each for each in watch.changes if each.request is not None), count))
+    def watch_changes(count: int, since: str) -> list[Any]:
+        with clients.api.watch(RequestKind.SNAPSHOT, since=since, seconds=60) as watch:
+            return list(islice((change for change in watch.changes if change.request is not None), count))
 
-    told = first(3, since)
+    changes = watch_changes(3, since)
 
-    assert {each.request.name for each in told} == {"now"}
+    assert {change.request.name for change in changes} == {"now"}
     phases = [(None, False), (RequestPhase.REFUSED, False), (RequestPhase.REFUSED, True)]
-    assert [(each.request.phase, each.is_deleted) for each in told] == phases
-    assert first(2, told[0].version) == told[1:]
+    assert [(change.request.phase, change.is_deleted) for change in changes] == phases
+    assert watch_changes(2, changes[0].version) == changes[1:]
 
 
-def unknown(value: Any, field: dict[str, Any], *, at: str) -> Iterator[str]:
-    """Yield what a value has and its schema has not, and values that its enumerations do not know."""
+def schema_violations(value: Any, field: dict[str, Any], *, at: str) -> Iterator[str]:
+    """Yield the fields and enum values in `value` that the schema does not define."""
     if isinstance(value, dict):
-        for key, each in value.items():
+        for key, child in value.items():
             if key not in field.get("properties", {}):
                 yield f"{at}.{key}"
-            elif each is not None:
-                yield from unknown(each, field["properties"][key], at=f"{at}.{key}")
+            elif child is not None:
+                yield from schema_violations(child, field["properties"][key], at=f"{at}.{key}")
     elif isinstance(value, list):
-        for each in value:
-            yield from unknown(each, field["items"], at=f"{at}[]")
+        for child in value:
+            yield from schema_violations(child, field["items"], at=f"{at}[]")
     elif "enum" in field and value not in field["enum"]:
-        yield f"{at}: {value} is none of {field['enum']}"
+        yield f"{at}: {value} is not in {field['enum']}"
 
 
-@pytest.mark.parametrize("kind", [NOW, DRILL])
-def test_definition_bounds_what_people_write_and_drops_nothing_that_we_write(kind: RequestKind) -> None:
-    """The API drops unknown fields without a word, and a column with a typo is empty for ever."""
+@pytest.mark.parametrize("kind", [RequestKind.SNAPSHOT, RequestKind.DRILL])
+def test_crd_limits_user_input_and_defines_every_field_in_use(kind: RequestKind) -> None:
+    """The API server drops unknown fields without an error, and a printer column with a typo is always empty."""
     file = Path(__file__).parents[2] / "charts" / "etcd-dr" / "files" / "crds" / f"{PLURALS[kind]}.yaml"
     definition = yaml.safe_load(file.read_text())["spec"]
     [version] = definition["versions"]
     spec, status = (version["schema"]["openAPIV3Schema"]["properties"][name] for name in ("spec", "status"))
-    seen = RequestResource(
+    resource = RequestResource(
         kind, "prod", "now", uid="u", version="1", created_at=MORNING, claimed_by="here", started_at=MORNING
     )
-    wish = {"selector": "fresh"} if kind is DRILL else {"note": "why", "wants_pin": True}
+    options = {"selector": "fresh"} if kind is RequestKind.DRILL else {"note": "why", "wants_pin": True}
 
-    assert (f"{definition['group']}/v1alpha1", spec["required"]) == (GROUP_VERSION, ["cluster"])
+    assert f"{definition['group']}/v1alpha1" == GROUP_VERSION
+    assert spec["required"] == ["cluster"]
     assert [rule["rule"] for rule in spec["x-kubernetes-validations"]] == ["self == oldSelf"]
     assert all("maxLength" in field for field in spec["properties"].values() if field["type"] == "string")
-    assert list(unknown(compose_request(RequestSpec(kind, "prod", **wish))["spec"], spec, at="spec")) == []
-    for each in (
+    assert list(schema_violations(compose_request(RequestSpec(kind, "prod", **options))["spec"], spec, at="spec")) == []
+    for request_status in (
         RequestStatus(RequestPhase.PENDING),
         running_status(claimed_by="here", at=MORNING),
         rejected_status(reason="UnknownCluster", message="no", at=MORNING),
-        failed_status(seen, FAILURE, at=MORNING),
-        drill_answer(seen) if kind is DRILL else snapshot_completed_status(seen, SNAPSHOT, store="main", at=MORNING),
+        failed_status(resource, FAILURE, at=MORNING),
+        failed_drill_status(resource)
+        if kind is RequestKind.DRILL
+        else snapshot_completed_status(resource, SNAPSHOT, store="main", at=MORNING),
     ):
-        assert list(unknown(compose_status(kind, each, observed=(1, ()), now=MORNING), status, at="status")) == []
+        assert (
+            list(
+                schema_violations(
+                    compose_status(kind, request_status, observed=(1, ()), now=MORNING), status, at="status"
+                )
+            )
+            == []
+        )
     for _, part, name in (column["jsonPath"].split(".", 2) for column in version["additionalPrinterColumns"]):
         fields = {"spec": spec, "status": status}.get(part)
         assert part == "metadata" or reduce(lambda field, step: field["properties"][step], name.split("."), fields)

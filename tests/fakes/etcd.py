@@ -335,16 +335,16 @@ class FakeCluster:
         """Raise NOSPACE or CORRUPT for a member."""
         self.raised_alarms.append(Alarm(self[name].id, kind))
 
-    def has_quorum(self, seen_from: FakeMember) -> bool:
+    def has_quorum(self, observer: FakeMember) -> bool:
         """Return whether this member can reach a majority of the voters."""
         voters = [m for m in self.members if not m.is_learner]
-        reached = {m.name for m in self._connected()} if not seen_from.is_partitioned else {seen_from.name}
-        return seen_from.is_up and sum(m.name in reached for m in voters) >= quorum_size(len(voters))
+        reached = {m.name for m in self._connected()} if not observer.is_partitioned else {observer.name}
+        return observer.is_up and sum(m.name in reached for m in voters) >= quorum_size(len(voters))
 
-    def leader_id(self, seen_from: FakeMember) -> int:
+    def leader_id(self, observer: FakeMember) -> int:
         """Return the leader ID that this member reports, which is 0 without quorum or without a leader."""
         leader = self[self.leader] if self.leader else None
-        if leader is None or not leader.is_up or leader.is_partitioned or not self.has_quorum(seen_from):
+        if leader is None or not leader.is_up or leader.is_partitioned or not self.has_quorum(observer):
             return 0
         return leader.id
 

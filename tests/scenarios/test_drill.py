@@ -1,4 +1,4 @@
-"""Rehearsing a recovery: what passes, what fails, what is no answer, and that nothing stays behind."""
+"""Restore drills: passed checks, failed checks, errors that are not the snapshot's fault, and cleanup."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr import errors
 from etcd_dr.adapters.companions import LocalCompanionSource
 from etcd_dr.adapters.kubernetes.encryption import read_keys
@@ -18,6 +19,7 @@ from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import DrillSection
 from etcd_dr.domain.changes.selection import DrillRestorePoint, pick_random_restore_point
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
     Verification,
     VerificationLevel,
@@ -32,162 +34,270 @@ from fakes.codec import FakeDecoder
 from fakes.restorer import FakeRestorer
 from fakes.sealed_values import KEY, encryption_config, seal
 from fakes.throwaway_member import FakeMemberHost
-from rows import bend, rows
-from scenarios.snapshot_world import SnapshotWorld
 
 PODS = [b"/registry/pods/default/pod-%06d" % number for number in range(300)]
 
 
-class DrillWorld(SnapshotWorld):
-    """A snapshot in a store, and everything that a drill of it needs."""
+class DrillRunner:
+    """Runs drills with a fake etcdutl (`restorer`) and a fake etcd (`host`)."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, keys=len(PODS))
-        self.database.delete(PODS[7])
-        self.snapshot = self.take().snapshot
-        self.restorer, self.host = FakeRestorer(), FakeMemberHost()
-        self.rooms = directory / "rooms"
-        self.rooms.mkdir()
+    def __init__(self, env: FakeEnvironment) -> None:
+        self._env = env
+        self.restorer = FakeRestorer()
+        self.host = FakeMemberHost()
+        self.work_directory = env.directory / "drills"
+        self.work_directory.mkdir()
 
-    def drill(self, *, key_file: LocalCompanionSource | None = None, **asked: Any) -> DrillOutcome:
-        tools = {"restorer": self.restorer, "host": self.host, "key_files": KeyFiles(read_keys, key_file)}
-        ports = replace(self.ports, files=AtomicFileSink(), directories=LocalScratchDirectories(self.rooms), **tools)
-        asked = {"objective": None, "scratch": None, "restore_point": None} | asked
-        return drill_restore(self.snapshot, dependencies=ports, settings=DrillSection(sample_keys=50), **asked)
-
-    def serve_all(self, how: str) -> None:
-        getattr(self.host, f"{how}_keys").update(PODS)
-
-    def fail_tool(self, error: str) -> None:
-        self.restorer.failures.append(getattr(errors, error)("said the tool"))
-
-    @property
-    def kept(self) -> Verification | None:
-        """What the store remembers of drills of the first snapshot."""
-        return self.catalog.snapshots[0].newest_verifications.get(VerificationLevel.RESTORABLE)
+    def run(
+        self,
+        snapshot: Snapshot,
+        *,
+        key_file: LocalCompanionSource | None = None,
+        objective: timedelta | None = None,
+        scratch: Path | None = None,
+        restore_point: DrillRestorePoint | None = None,
+    ) -> DrillOutcome:
+        dependencies = replace(
+            self._env.ports,
+            files=AtomicFileSink(),
+            directories=LocalScratchDirectories(self.work_directory),
+            restorer=self.restorer,
+            host=self.host,
+            key_files=KeyFiles(read_keys, key_file),
+        )
+        return drill_restore(
+            snapshot,
+            dependencies=dependencies,
+            settings=DrillSection(sample_keys=50),
+            objective=objective,
+            scratch=scratch,
+            restore_point=restore_point,
+        )
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[DrillWorld]:
-    made = DrillWorld(tmp_path)
-    yield made
-    assert [*made.rooms.iterdir(), *made.host.running] == []
+def env(tmp_path: Path) -> FakeEnvironment:
+    env = FakeEnvironment(tmp_path, keys=len(PODS))
+    env.database.delete(PODS[7])
+    return env
 
 
-def test_sound_snapshot_is_proven_restorable(world: DrillWorld) -> None:
-    """The proof is kept with what was measured. The remains of a killed drill are databases in clear, and go."""
-    (world.rooms / "etcd-dr-room-0123456789abcdef" / "drill.etcd" / "member").mkdir(parents=True)
+@pytest.fixture
+def snapshot(env: FakeEnvironment) -> Snapshot:
+    return env.take().snapshot
 
-    outcome = world.drill()
+
+@pytest.fixture
+def drill(env: FakeEnvironment) -> Iterator[DrillRunner]:
+    """A runner that must have no leftover files or running members when the test finishes."""
+    runner = DrillRunner(env)
+    yield runner
+    assert list(runner.work_directory.iterdir()) == []
+    assert not runner.host.running
+
+
+def stored_drill_result(env: FakeEnvironment) -> Verification | None:
+    """Return the latest drill result of the oldest snapshot in the store."""
+    return env.catalog.snapshots[0].newest_verifications.get(VerificationLevel.RESTORABLE)
+
+
+def failed_checks(outcome: DrillOutcome) -> list[str]:
+    return [check.name for check in outcome.checks if check.passed is False]
+
+
+def assert_failure_is_recorded(env: FakeEnvironment, outcome: DrillOutcome, *, check: str) -> None:
+    assert check in failed_checks(outcome)
+    assert outcome.verification.result is VerificationResult.FAILED
+    assert any(finding.startswith(f"drill.{check}") for finding in outcome.verification.findings)
+    assert stored_drill_result(env).result is VerificationResult.FAILED
+    assert env.catalog.snapshots[0].is_damaged
+
+
+def test_records_an_intact_snapshot_as_restorable(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    # The files of a killed drill contain an unencrypted database, so the next drill must delete them.
+    (drill.work_directory / "etcd-dr-room-0123456789abcdef" / "drill.etcd" / "member").mkdir(parents=True)
+
+    outcome = drill.run(snapshot)
 
     assert outcome.is_restorable
-    checks = " ".join(each.name for each in outcome.checks)
-    assert checks == "stored intact restored started manifest revision hash keys sample"
-    assert (world.catalog.snapshots[0].level, world.kept) == (VerificationLevel.RESTORABLE, outcome.verification)
+    checks = [check.name for check in outcome.checks]
+    assert checks == ["stored", "intact", "restored", "started", "manifest", "revision", "hash", "keys", "sample"]
+    assert env.catalog.snapshots[0].level is VerificationLevel.RESTORABLE
+    assert stored_drill_result(env) == outcome.verification
     assert outcome.record.keys_compared > 30
     assert set(outcome.record.phases) == {"fetching", "verifying", "restoring", "starting", "comparing"}
 
 
-def test_restored_member_is_alone_and_its_token_is_new_each_time(world: DrillWorld) -> None:
-    """With the old token a member of the lost cluster could find it."""
-    world.drill()
-    world.drill()
+def test_restores_a_single_member_with_a_new_cluster_token(drill: DrillRunner, snapshot: Snapshot) -> None:
+    """With the old token, members of the original cluster could connect to the restored member."""
+    drill.run(snapshot)
+    drill.run(snapshot)
 
-    first, second = world.restorer.orders
+    first, second = drill.restorer.orders
     assert first.token != second.token
     assert list(first.initial_cluster) == ["drill"]
     assert first.bump_revision == 0
 
 
-REFUTED = {
-    "another hash": ("host.hash_flaw=1", "hash"),
-    "fewer keys": ("serve_all missing", "keys"),
-    "other bytes": ("serve_all changed", "sample"),
-    "etcd does not start": ("host.dies=True", "started"),
-    "the tool finds damage": ("fail_tool SnapshotDamaged", "restored"),
-    "nothing is restored from other bytes than were written": ("spoil flip_bit offset=500", "stored"),
-}
+def test_fails_if_the_hash_differs(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    drill.host.hash_flaw = 1
+
+    outcome = drill.run(snapshot)
+
+    assert_failure_is_recorded(env, outcome, check="hash")
 
 
-@rows("orders, check", REFUTED)
-def test_each_check_alone_fails_the_proof_which_is_kept_as_evidence(world: DrillWorld, orders: str, check: str) -> None:
-    outcome = bend(world, orders).drill()
+def test_fails_if_keys_are_missing(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    drill.host.missing_keys.update(PODS)
 
-    failed = [each.name for each in outcome.checks if each.passed is False]
-    assert (outcome.verification.result, world.kept.result, check in failed) == (
-        VerificationResult.FAILED,
-        VerificationResult.FAILED,
-        True,
-    )
-    assert any(finding.startswith(f"drill.{check}") for finding in outcome.verification.findings)
-    assert world.catalog.snapshots[0].is_damaged
-    assert check != "stored" or (failed, world.restorer.orders) == (["stored"], [])
+    outcome = drill.run(snapshot)
+
+    assert_failure_is_recorded(env, outcome, check="keys")
 
 
-NO_ANSWER = {
-    "no etcdutl": ("restorer.versions=[]", errors.ToolMissing),
-    "no etcd": ("host.versions=[]", errors.ToolMissing),
-    "the tool fails": ("fail_tool ToolFailed", errors.ToolFailed),
-    "no identity": ("hold_keys", errors.IdentityMissing),
-    "stopped": ("cancellation.cancel SIGTERM", errors.Cancelled),
-}
+def test_fails_if_sampled_values_differ(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    drill.host.changed_keys.update(PODS)
+
+    outcome = drill.run(snapshot)
+
+    assert_failure_is_recorded(env, outcome, check="sample")
 
 
-@rows("orders, kind", NO_ANSWER)
-def test_what_is_not_the_snapshots_fault_is_an_error_and_no_proof(
-    world: DrillWorld, orders: str, kind: type[Exception]
+def test_fails_if_etcd_does_not_start(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    drill.host.dies = True
+
+    outcome = drill.run(snapshot)
+
+    assert_failure_is_recorded(env, outcome, check="started")
+
+
+def test_fails_if_etcdutl_reports_damage(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    drill.restorer.failures.append(errors.SnapshotDamaged("invalid database"))
+
+    outcome = drill.run(snapshot)
+
+    assert_failure_is_recorded(env, outcome, check="restored")
+
+
+def test_fails_without_restoring_if_the_stored_object_is_corrupt(
+    env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot
 ) -> None:
-    with pytest.raises(kind):
-        bend(world, orders).drill()
+    env.store.flip_bit(env.layout.data(snapshot.id), offset=500)
 
-    assert world.kept is None
+    outcome = drill.run(snapshot)
+
+    assert_failure_is_recorded(env, outcome, check="stored")
+    assert failed_checks(outcome) == ["stored"]
+    assert drill.restorer.orders == []
 
 
-def test_key_file_that_opens_no_secret_is_told_and_fails_no_drill(world: DrillWorld, tmp_path: Path) -> None:
-    """The snapshot is as good as it is: a failed proof would take it out of every recovery."""
-    world.database.put(KEY, seal("aescbc", bytes(32)))
-    world.share(world.database)
-    world.snapshot = world.take().snapshot
+def test_records_no_result_if_etcdutl_is_missing(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    drill.restorer.versions = []
+
+    with pytest.raises(errors.ToolMissing):
+        drill.run(snapshot)
+
+    assert stored_drill_result(env) is None
+
+
+def test_records_no_result_if_etcd_is_missing(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    drill.host.versions = []
+
+    with pytest.raises(errors.ToolMissing):
+        drill.run(snapshot)
+
+    assert stored_drill_result(env) is None
+
+
+def test_records_no_result_if_etcdutl_crashes(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    drill.restorer.failures.append(errors.ToolFailed("etcdutl crashed"))
+
+    with pytest.raises(errors.ToolFailed):
+        drill.run(snapshot)
+
+    assert stored_drill_result(env) is None
+
+
+def test_records_no_result_without_an_identity(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    env.decoder = FakeDecoder(identities=())
+
+    with pytest.raises(errors.IdentityMissing):
+        drill.run(snapshot)
+
+    assert stored_drill_result(env) is None
+
+
+def test_records_no_result_if_canceled(env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot) -> None:
+    env.cancellation.cancel("SIGTERM")
+
+    with pytest.raises(errors.Cancelled):
+        drill.run(snapshot)
+
+    assert stored_drill_result(env) is None
+
+
+def test_reports_a_wrong_key_file_without_failing(env: FakeEnvironment, drill: DrillRunner, tmp_path: Path) -> None:
+    """The snapshot itself is intact, and a failed drill would exclude it from every recovery."""
+    env.database.put(KEY, seal("aescbc", bytes(32)))
+    env.share(env.database)
+    snapshot = env.take().snapshot
     (tmp_path / "enc.yaml").write_bytes(encryption_config(("aescbc", "key1", bytes(range(32)))))
 
-    outcome = world.drill(key_file=LocalCompanionSource([str(tmp_path / "enc.yaml")]))
+    outcome = drill.run(snapshot, key_file=LocalCompanionSource([str(tmp_path / "enc.yaml")]))
 
-    assert ([(each.opened, each.tried) for each in outcome.key_files], outcome.is_restorable) == ([(0, 1)], True)
-
-
-WITHSTOOD = {
-    "etcd before 3.5.10 refuses the revision that it was compacted at": ("host.refuses_hash_at_revision=True", None),
-    "who may only read still learns the verdict": ("fail_store put StoreMisconfigured", "fake://: the store will not"),
-}
+    [trial] = outcome.key_files
+    assert trial.tried == 1
+    assert trial.opened == 0
+    assert outcome.is_restorable
 
 
-@rows("orders, not_recorded", WITHSTOOD)
-def test_drill_passes_all_the_same(world: DrillWorld, orders: str, not_recorded: str | None) -> None:
-    outcome = bend(world, orders).drill()
+def test_passes_if_etcd_cannot_hash_at_the_compact_revision(drill: DrillRunner, snapshot: Snapshot) -> None:
+    """etcd before 3.5.10 rejects this request."""
+    drill.host.refuses_hash_at_revision = True
 
-    assert (outcome.is_restorable, outcome.store_error_message) == (True, not_recorded)
+    outcome = drill.run(snapshot)
 
-
-def test_slow_drill_passes_and_is_told_against_the_objective(world: DrillWorld) -> None:
-    restore = world.restorer.restore
-
-    def slow(*arguments: Any, **named: Any) -> None:
-        world.clock.advance(45)
-        restore(*arguments, **named)
-
-    world.restorer.restore = slow  # type: ignore[method-assign]
-
-    outcome = world.drill(objective=timedelta(seconds=30))
-
-    assert (outcome.is_restorable, outcome.record.rto_seconds, outcome.record.meets_objective) == (True, 45.0, False)
+    assert outcome.is_restorable
+    assert outcome.store_error_message is None
 
 
-def test_scratch_copy_is_drilled_without_fetching(world: DrillWorld, tmp_path: Path) -> None:
-    """An operator without an identity drills what it has just saved; such a drill measures no RTO."""
-    plain = world.fetch(world.snapshot, tmp_path / "plain.db").path
-    world.decoder = FakeDecoder()
+def test_returns_the_result_if_the_store_is_read_only(
+    env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot
+) -> None:
+    env.store.fail("put", errors.StoreMisconfigured("read-only", subject="fake://"), times=10)
 
-    outcome = world.drill(scratch=plain)
+    outcome = drill.run(snapshot)
+
+    assert outcome.is_restorable
+    assert outcome.store_error_message == "fake://: read-only"
+
+
+def test_slow_drill_passes_but_misses_the_objective(
+    env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot
+) -> None:
+    restore = drill.restorer.restore
+
+    def slow_restore(*args: Any, **kwargs: Any) -> None:
+        env.clock.advance(45)
+        restore(*args, **kwargs)
+
+    drill.restorer.restore = slow_restore  # type: ignore[method-assign]
+
+    outcome = drill.run(snapshot, objective=timedelta(seconds=30))
+
+    assert outcome.is_restorable
+    assert outcome.record.rto_seconds == 45.0
+    assert outcome.record.meets_objective is False
+
+
+def test_drills_a_scratch_copy_without_fetching(
+    env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot, tmp_path: Path
+) -> None:
+    """An operator without an identity drills the file that it just saved. Such a drill cannot measure the RTO."""
+    plain = env.fetch(snapshot, tmp_path / "plain.db").path
+    env.decoder = FakeDecoder()
+
+    outcome = drill.run(snapshot, scratch=plain)
 
     assert outcome.is_restorable
     assert outcome.verification.made_from is VerificationOrigin.SCRATCH
@@ -195,41 +305,52 @@ def test_scratch_copy_is_drilled_without_fetching(world: DrillWorld, tmp_path: P
     assert plain.exists()
 
 
-def recorded_moment(world: DrillWorld) -> DrillRestorePoint:
-    """Let two changes and another snapshot come behind the first one, and return a moment between them."""
-    database = world.database
-    log = RecordedLog(world.archive, world.snapshot, database, encoder=world.encoder)
+def record_restore_point(env: FakeEnvironment, base: Snapshot) -> DrillRestorePoint:
+    """Record two changes after `base`, take a second snapshot, and return a restore point between the snapshots."""
+    database = env.database
+    log = RecordedLog(env.archive, base, database, encoder=env.encoder)
     database.put(b"/registry/configmaps/shop/a", b"one")
-    log.follow(at=world.clock.now())
-    place = database.put(b"/registry/configmaps/shop/a", b"two")
-    log.follow(at=world.clock.now())
-    world.clock.advance(100)
-    log.store(until=world.clock.now())
-    world.share(database)
-    world.take()
-    log.store(until=world.clock.now())
-    found = pick_random_restore_point(world.catalog, read_change_log(world.archive), random.Random(1))
-    assert found is not None
-    assert world.snapshot.manifest.database.revision < (found.restore_point.revision or 0) <= place
-    return found
+    log.follow(at=env.clock.now())
+    last_revision = database.put(b"/registry/configmaps/shop/a", b"two")
+    log.follow(at=env.clock.now())
+    env.clock.advance(100)
+    log.store(until=env.clock.now())
+    env.share(database)
+    env.take()
+    log.store(until=env.clock.now())
+    point = pick_random_restore_point(env.catalog, read_change_log(env.archive), random.Random(1))
+    assert point is not None
+    assert base.manifest.database.revision < (point.restore_point.revision or 0) <= last_revision
+    return point
 
 
-def test_moment_between_two_snapshots_is_tried_beside_the_first(world: DrillWorld) -> None:
-    """And the log leads to the hash of the second one. The proof is of the first, with all that older versions read."""
-    outcome = world.drill(restore_point=recorded_moment(world))
+def test_drills_a_restore_point_in_addition_to_its_base_snapshot(
+    env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot
+) -> None:
+    """The replayed log must match the next snapshot's hash.
 
-    tried = world.kept.drill.moment
-    assert (outcome.is_restorable, len(world.restorer.orders)) == (True, 2)
-    assert (tried.result, tried.compared_with) == (VerificationResult.PASSED, str(world.catalog.snapshots[1].id))
+    The result is part of the base snapshot's verification, which keeps all fields that older releases read.
+    """
+    point = record_restore_point(env, snapshot)
+
+    outcome = drill.run(snapshot, restore_point=point)
+
+    trial = stored_drill_result(env).drill.moment
+    assert outcome.is_restorable
+    assert len(drill.restorer.orders) == 2
+    assert trial.result is VerificationResult.PASSED
+    assert trial.compared_with == str(env.catalog.snapshots[1].id)
 
 
-def test_log_that_leads_nowhere_refutes_no_snapshot(world: DrillWorld) -> None:
-    moment = recorded_moment(world)
-    segment = moment.restore_point.segments[0]
-    world.store.flip_bit(f"{world.layout.recording(segment.recording_id)}{segment.name}", offset=-1)
+def test_corrupt_change_log_does_not_mark_the_snapshot_as_damaged(
+    env: FakeEnvironment, drill: DrillRunner, snapshot: Snapshot
+) -> None:
+    point = record_restore_point(env, snapshot)
+    segment = point.restore_point.segments[0]
+    env.store.flip_bit(f"{env.layout.recording(segment.recording_id)}{segment.name}", offset=-1)
 
-    outcome = world.drill(restore_point=moment)
+    outcome = drill.run(snapshot, restore_point=point)
 
     assert outcome.is_restorable
     assert outcome.failed_restore_point is not None
-    assert not world.catalog.snapshots[0].is_damaged
+    assert not env.catalog.snapshots[0].is_damaged

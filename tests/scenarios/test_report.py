@@ -1,4 +1,4 @@
-"""A month's report over a store that forgets: what was, what was not, and what nobody can tell any more."""
+"""The monthly report for a store in which retention has deleted most of the month's snapshots."""
 
 from __future__ import annotations
 
@@ -19,70 +19,69 @@ from etcd_dr.workflows.readiness.report import read_month
 from fakes.catalog import moment, snapshot
 from fakes.objectives import drilled
 from scenarios.documented_json import differences, examples
-from scenarios.kept_world import KeptWorld
 
 HOUR = timedelta(hours=1)
-TERMS = ReportSettings(
+SETTINGS = ReportSettings(
     objectives=Objectives(rpo=2 * HOUR, rto=timedelta(minutes=15)), policy=RetentionPolicy(keep_daily=60)
 )
 ORIGIN = ReportOrigin(created_by="root@node-1", tool_version="0.1.0", store="s3://backups/v1/prod/", retention="")
-PLAIN = snapshot("2026-10-14 23:00", plain=b"x")
+SNAPSHOT = snapshot("2026-10-14 23:00", plain=b"x")
 
 
-def hourly(begin: str, end: str, *outages: tuple[str, str]) -> FakeEnvironment:
-    """Return a world in November with snapshots of every hour, of which retention has left the newest of each day."""
-    world = KeptWorld()
-    world.clock.advance((moment("2026-11-12 09:00") - world.clock.now()).total_seconds())
-    marker = ClusterMarker(cluster="prod", etcd_cluster_ids=("1",), created_at=moment(begin), created_by="operator")
-    world.store.plant(world.layout.marker, canonical_json(marker))
-    for hour in range((moment(end) - moment(begin)) // HOUR):
-        taken_at = moment(begin) + hour * HOUR
+def env_with_hourly_backups(start: str, end: str, *outages: tuple[str, str]) -> FakeEnvironment:
+    """Store hourly snapshots except during the outages, then prune to one per day. The current date is November 12."""
+    env = FakeEnvironment(now=moment("2026-11-12 09:00"))
+    marker = ClusterMarker(cluster="prod", etcd_cluster_ids=("1",), created_at=moment(start), created_by="operator")
+    env.store.plant(env.layout.marker, canonical_json(marker))
+    for hour in range((moment(end) - moment(start)) // HOUR):
+        taken_at = moment(start) + hour * HOUR
         if not any(moment(since) < taken_at < moment(until) for since, until in outages):
-            world.plant(snapshot(taken_at, plain=b"x"))
-    world.prune(keep_daily=60)
-    return world
+            env.plant(snapshot(taken_at, plain=b"x"))
+    env.apply_retention(RetentionPolicy(keep_daily=60))
+    return env
 
 
-def report_of(world: FakeEnvironment, month: Month) -> MonthlyReport:
-    return build_monthly_report(read_month(world.archive, month), TERMS)
+def build_report(env: FakeEnvironment, month: Month) -> MonthlyReport:
+    return build_monthly_report(read_month(env.archive, month), SETTINGS)
 
 
-def drilled_on(at: str, *, seconds: float, result: VerificationResult = VerificationResult.PASSED) -> Snapshot:
-    *proofs, drill = drilled(PLAIN, seconds=seconds).verifications
+def snapshot_drilled_at(at: str, *, seconds: float, result: VerificationResult = VerificationResult.PASSED) -> Snapshot:
+    *verifications, drill = drilled(SNAPSHOT, seconds=seconds).verifications
     return Snapshot.of(
-        PLAIN.manifest, (*proofs, drill.replace(at=moment(at), result=result, detail="it does not start"))
+        SNAPSHOT.manifest, (*verifications, drill.replace(at=moment(at), result=result, detail="it does not start"))
     )
 
 
-def test_gaps_are_known_from_end_to_end_and_counted_for_what_lies_in_the_month() -> None:
-    """Berlin's October begins and ends in the middle of an outage, and has an hour twice."""
-    world = hourly(
+def test_reports_complete_gaps_but_counts_only_the_time_within_the_month() -> None:
+    """In Berlin's time zone, October starts and ends during an outage, and one hour repeats when DST ends."""
+    env = env_with_hourly_backups(
         "2026-09-28 00:00",
         "2026-11-03 00:00",
         ("2026-09-30 18:00", "2026-10-01 04:00"),
         ("2026-10-24 22:00", "2026-10-25 05:00"),
         ("2026-10-31 20:00", "2026-11-01 08:00"),
     )
-    world.plant(drilled_on("2026-10-15 09:00", seconds=200))
+    env.plant(snapshot_drilled_at("2026-10-15 09:00", seconds=200))
     month = Month(2026, 10, "Europe/Berlin")
 
-    report = report_of(world, month)
+    report = build_report(env, month)
 
     assert [(gap.start, gap.end, gap.length / HOUR) for gap in report.gaps] == [
         (moment("2026-09-30 20:00"), moment("2026-10-01 04:00"), 6),
         (moment("2026-10-25 00:00"), moment("2026-10-25 05:00"), 5),
         (moment("2026-10-31 22:00"), moment("2026-11-01 08:00"), 1),
     ]
-    assert (report.history.missed / HOUR, report.history.until - report.history.since) == (12, month.end - month.start)
-    assert (report.verdict, report.unknown, report.taken, report.verified, report.retained) == (
-        ReportVerdict.YES_BUT,
-        (),
-        731,
-        731,
-        31,
-    )
+    assert report.history.missed / HOUR == 12
+    assert report.history.until - report.history.since == month.end - month.start
+    assert report.verdict == ReportVerdict.YES_BUT
+    assert report.unknown == ()
+    assert report.taken == 731
+    assert report.verified == 731
+    assert report.retained == 31
     [removed] = report.removed
-    assert (removed.by, removed.reason, removed.count) == ("retention", "daily: period already covered by another", 700)
+    assert removed.by == "retention"
+    assert removed.reason == "daily: period already covered by another"
+    assert removed.count == 700
     assert report.summary == (
         "Backups were taken, verified and restored: 731 taken, 731 verified, 1 of 1 drill passed. There were 3 "
         "gaps in coverage. The longest lasted 6 h."
@@ -92,52 +91,55 @@ def test_gaps_are_known_from_end_to_end_and_counted_for_what_lies_in_the_month()
     assert "25 Oct 06:00 CET" in page
     assert list(differences(examples()["report file"], MonthlyReportDocument.of(report, ORIGIN).to_dict())) == []
 
-    # An earlier month: no more is read than it needs, and the rights to list and to read are enough.
-    world.store.calls.clear()
-    report_of(world, Month(2026, 9))
-    operations = [operation for operation, _ in world.store.calls]
+    # The report for an earlier month reads only the records that it needs, and requires no write access.
+    env.store.calls.clear()
+    build_report(env, Month(2026, 9))
+    operations = [operation for operation, _ in env.store.calls]
     assert set(operations) == {"list", "get"}
     assert operations.count("get") < 200
 
 
-def test_each_drill_of_the_month_is_told_not_only_the_last_one_of_a_snapshot() -> None:
-    world = hourly("2026-10-14 20:00", "2026-10-15 04:00")
-    world.plant(drilled_on("2026-10-15 08:00", seconds=1000, result=VerificationResult.FAILED))
-    world.plant(drilled_on("2026-10-15 09:00", seconds=200))
+def test_reports_every_drill_of_a_snapshot() -> None:
+    env = env_with_hourly_backups("2026-10-14 20:00", "2026-10-15 04:00")
+    env.plant(snapshot_drilled_at("2026-10-15 08:00", seconds=1000, result=VerificationResult.FAILED))
+    env.plant(snapshot_drilled_at("2026-10-15 09:00", seconds=200))
 
-    report = report_of(world, Month(2026, 10))
+    report = build_report(env, Month(2026, 10))
 
     assert [(drill.result.value, drill.exceeds_rto) for drill in report.drills] == [("failed", True), ("passed", False)]
     assert report.verdict is ReportVerdict.YES_BUT
 
 
-def test_time_before_removals_left_a_record_is_no_gap() -> None:
-    """Hourly snapshots may have been there, or not: nothing tells, and the report says so."""
-    world = hourly("2026-09-10 00:00", "2026-09-13 00:00")
-    for key in world.store.keys:
-        if key.startswith(world.layout.removed):
-            world.store.lose(key)
+def test_periods_without_removal_records_are_unknown_rather_than_gaps() -> None:
+    """Older releases did not record deletions, so hourly snapshots may or may not have existed."""
+    env = env_with_hourly_backups("2026-09-10 00:00", "2026-09-13 00:00")
+    for key in env.store.keys:
+        if key.startswith(env.layout.removed):
+            env.store.lose(key)
         elif key.endswith("manifest.json"):
-            world.store.plant(key, world.store.get(key, limit_bytes=1 << 20).replace(b'"previous":[],', b""))
+            env.store.plant(key, env.store.get(key, limit_bytes=1 << 20).replace(b'"previous":[],', b""))
 
-    report = report_of(world, Month(2026, 9))
+    report = build_report(env, Month(2026, 9))
 
-    assert ([gap.length / HOUR for gap in report.unknown], report.verdict) == ([21, 22, 22], ReportVerdict.YES_BUT)
+    assert [gap.length / HOUR for gap in report.unknown] == [21, 22, 22]
+    assert report.verdict == ReportVerdict.YES_BUT
     assert "no record of backups deleted" in " ".join(report.remarks)
 
 
-def test_what_a_bucket_says_is_text_on_the_page_and_in_the_document() -> None:
-    """Whoever may write to it writes no markup into what an auditor reads."""
-    world, hostile = hourly("2026-10-14 20:00", "2026-10-15 00:00"), "<script>alert(1)</script>\x1b[2J\u202e"
-    world.plant(
+def test_escapes_text_from_the_store_in_html_but_not_in_json() -> None:
+    """Write access to the bucket must not allow injecting markup into an audit report."""
+    env = env_with_hourly_backups("2026-10-14 20:00", "2026-10-15 00:00")
+    malicious = "<script>alert(1)</script>\x1b[2J\u202e"
+    env.plant(
         Snapshot.of(
-            PLAIN.manifest.replace(source=PLAIN.manifest.source.replace(etcd_version=hostile)), PLAIN.verifications
+            SNAPSHOT.manifest.replace(source=SNAPSHOT.manifest.source.replace(etcd_version=malicious)),
+            SNAPSHOT.verifications,
         )
     )
 
-    report = report_of(world, Month(2026, 10))
+    report = build_report(env, Month(2026, 10))
     page = render_report(report, ORIGIN, file="report.html")
 
     assert "<script" not in page
     assert "&lt;script&gt;alert(1)&lt;/script&gt;\\x1b[2J\\u202e" in page
-    assert MonthlyReportDocument.of(report, ORIGIN).to_dict()["etcd_versions"] == [hostile]
+    assert MonthlyReportDocument.of(report, ORIGIN).to_dict()["etcd_versions"] == [malicious]

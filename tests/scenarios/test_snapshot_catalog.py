@@ -1,4 +1,4 @@
-"""Reading a catalogue from a bucket in which anything may lie."""
+"""Reading the catalog from a store that may contain damaged, incomplete or foreign objects."""
 
 from __future__ import annotations
 
@@ -8,114 +8,131 @@ from datetime import timedelta
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.records import canonical_json
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.selection import Latest, select
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationName, VerificationResult
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, StoreUnreachable
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import commit_snapshot
-from fakes.catalog import moment, snapshot
-from fakes.shorthand import at, written
-from scenarios.kept_world import KeptWorld
+from fakes.catalog import daily_snapshots, hourly_snapshots, moment, snapshot
 
 
-def plant(world: KeptWorld, words: str) -> list[Snapshot]:
-    return [world.plant(each) for each in written(words)]
+@pytest.fixture
+def env() -> FakeEnvironment:
+    return FakeEnvironment(now=moment("2026-08-20 12:00"))
 
 
-def asked(world: KeptWorld) -> Counter[str]:
-    """Return how often the store was asked for what, since the last look."""
-    counted = Counter(operation for operation, _ in world.store.calls)
-    world.store.calls.clear()
-    return counted
+def store_all(env: FakeEnvironment, snapshots: list[Snapshot]) -> list[Snapshot]:
+    return [env.plant(s) for s in snapshots]
 
 
-def test_snapshots_come_oldest_first_with_proofs_pins_and_what_the_listing_tells_of_their_data(
-    world: KeptWorld,
+def pop_request_counts(env: FakeEnvironment) -> Counter[str]:
+    """Return the number of store requests by operation, and reset the counts."""
+    counts = Counter(operation for operation, _ in env.store.calls)
+    env.store.calls.clear()
+    return counts
+
+
+def test_lists_snapshots_oldest_first_with_verifications_pins_and_data_presence(
+    env: FakeEnvironment,
 ) -> None:
-    """In doubt a snapshot is kept: a pin that cannot be read is a pin."""
-    assert world.catalog.snapshots == ()
-    pinned, stored = plant(world, "17,pinned 16,stored")
-    garbled, lost, cut = world.plant_days(18, 19, 20).values()
-    world.store.plant(world.layout.pin(garbled.id), b"garbled")
-    world.store.lose(world.layout.data(lost.id))
-    world.store.truncate(world.layout.data(cut.id), size_bytes=3)
+    """To be safe, an unreadable pin still counts as a pin."""
+    assert env.catalog.snapshots == ()
+    pinned = env.plant(snapshot("2026-08-17", pinned=True))
+    stored = env.plant(snapshot("2026-08-16", state="stored"))
+    garbled = env.plant(snapshot("2026-08-18 03:00", plain=b"x" * 10))
+    lost = env.plant(snapshot("2026-08-19 03:00", plain=b"x" * 10))
+    truncated = env.plant(snapshot("2026-08-20 03:00", plain=b"x" * 10))
+    env.store.plant(env.layout.pin(garbled.id), b"garbled")
+    env.store.lose(env.layout.data(lost.id))
+    env.store.truncate(env.layout.data(truncated.id), size_bytes=3)
 
-    found = world.catalog
+    catalog = env.catalog
 
-    assert [(s.id, s.is_verified, s.pin is not None, s.data) for s in found.snapshots] == [
+    assert [(s.id, s.is_verified, s.pin is not None, s.data) for s in catalog.snapshots] == [
         (stored.id, False, False, DataPresence.PRESENT),
         (pinned.id, True, True, DataPresence.PRESENT),
         (garbled.id, True, True, DataPresence.PRESENT),
         (lost.id, False, False, DataPresence.MISSING),
-        (cut.id, False, False, DataPresence.SIZE_DIFFERS),
+        (truncated.id, False, False, DataPresence.SIZE_DIFFERS),
     ]
-    assert found.newest_verified.id == garbled.id
+    assert catalog.newest_verified.id == garbled.id
 
 
 @pytest.mark.parametrize(("first", "second"), [("000000000001", "ffffffffffff"), ("ffffffffffff", "000000000001")])
-def test_of_two_snapshots_of_one_second_the_one_finished_later_is_newer(
-    world: KeptWorld, first: str, second: str
-) -> None:
-    """Ids count whole seconds, and tokens are random: neither tells which of the two has the newer data."""
-    older = world.plant(snapshot("2026-08-20 03:00", token=first, minutes=0.003))
-    newer = world.plant(snapshot("2026-08-20 03:00", token=second, minutes=0.012))
+def test_orders_snapshots_from_the_same_second_by_finish_time(env: FakeEnvironment, first: str, second: str) -> None:
+    """IDs cannot order them, because an ID consists of a time in seconds and a random token."""
+    older = env.plant(snapshot("2026-08-20 03:00", token=first, minutes=0.003))
+    newer = env.plant(snapshot("2026-08-20 03:00", token=second, minutes=0.012))
 
-    whole, cut = world.catalog, read_catalog(world.archive, newest=1)
+    catalog = env.catalog
+    newest_only = read_catalog(env.archive, newest=1)
 
-    assert [s.id for s in whole.snapshots] == [older.id, newer.id]
-    assert select(whole, Latest(verified=True)).snapshot.id == newer.id
-    assert [s.id for s in cut.snapshots] == [newer.id]
-    assert [decision.id for decision in world.prune(keep_last=1).removed] == [older.id]
+    assert [s.id for s in catalog.snapshots] == [older.id, newer.id]
+    assert select(catalog, Latest(verified=True)).snapshot.id == newer.id
+    assert [s.id for s in newest_only.snapshots] == [newer.id]
+    assert [decision.id for decision in env.apply_retention(RetentionPolicy(keep_last=1)).removed] == [older.id]
 
 
-@pytest.mark.parametrize("store", ["20", "19T00..20T23"])
-def test_store_that_gives_nothing_back_is_an_error_and_is_not_asked_for_each_snapshot(
-    world: KeptWorld, store: str
-) -> None:
-    """A thousand snapshots must not mean a thousand timeouts."""
-    plant(world, store)
-    world.store.fail("get", StoreUnreachable("no answer"), times=1000)
+@pytest.mark.parametrize(
+    "snapshots",
+    [
+        pytest.param([snapshot("2026-08-20")], id="1 snapshot"),
+        pytest.param(hourly_snapshots("2026-08-19 00:00", "2026-08-20 23:00"), id="48 snapshots"),
+    ],
+)
+def test_fails_early_if_every_read_fails(env: FakeEnvironment, snapshots: list[Snapshot]) -> None:
+    """A thousand snapshots must not cause a thousand timeouts."""
+    store_all(env, snapshots)
+    env.store.fail("get", StoreUnreachable("timed out"), times=1000)
 
     with pytest.raises(StoreUnreachable):
-        _ = world.catalog
+        _ = env.catalog
 
-    assert asked(world)["get"] <= 16
+    assert pop_request_counts(env)["get"] <= 16
 
 
-def test_one_manifest_that_the_store_does_not_give_back_hides_nothing(world: KeptWorld) -> None:
-    plant(world, "18..20")
-    world.store.fail("get", StoreUnreachable("internal error"))
+def test_one_failed_read_does_not_hide_other_snapshots(env: FakeEnvironment) -> None:
+    store_all(env, daily_snapshots("2026-08-18", "2026-08-20"))
+    env.store.fail("get", StoreUnreachable("internal error"))
 
-    catalog = world.catalog
+    catalog = env.catalog
 
-    assert (len(catalog.snapshots), [e.code for e in catalog.unreadable]) == (2, [StoreUnreachable.code])
+    assert len(catalog.snapshots) == 2
+    assert [e.code for e in catalog.unreadable] == [StoreUnreachable.code]
 
 
 @pytest.mark.parametrize("is_slow", [True, False])
-def test_only_a_store_that_takes_its_time_is_asked_for_several_records_at_once(
-    world: KeptWorld, monkeypatch: pytest.MonkeyPatch, is_slow: bool
+def test_reads_records_in_parallel_only_from_a_slow_store(
+    env: FakeEnvironment, monkeypatch: pytest.MonkeyPatch, is_slow: bool
 ) -> None:
-    """The first answer tells: after it, two reads wait for each other here. Threads that hardly wait only cost."""
-    ids = [each.id for each in plant(world, "18..20")]
-    meeting, readers, read = threading.Barrier(2, timeout=120), set(), world.store.get
+    """Threads only add overhead for a fast store, so the duration of the first read decides.
+
+    In the slow case, the barrier blocks unless the other two manifests are read concurrently.
+    """
+    ids = [s.id for s in store_all(env, daily_snapshots("2026-08-18", "2026-08-20"))]
+    barrier = threading.Barrier(2, timeout=120)
+    readers = set()
+    read = env.store.get
 
     def get(key: str, *, limit_bytes: int) -> bytes:
         readers.add(threading.current_thread())
-        if is_slow and key in map(world.layout.manifest, ids[1:]):
-            meeting.wait()
+        if is_slow and key in map(env.layout.manifest, ids[1:]):
+            barrier.wait()
         return read(key, limit_bytes=limit_bytes)
 
-    monkeypatch.setattr(world.store, "get", get)
+    monkeypatch.setattr(env.store, "get", get)
     monkeypatch.setattr("etcd_dr.workflows.archive._SLOW_REQUEST_SECONDS", -1 if is_slow else 3600)
 
-    assert world.ids == ids
+    assert env.stored_snapshot_ids == ids
     assert is_slow or readers == {threading.current_thread()}
 
 
 ID = "20260820T030000Z-0123456789ab"
-# Keys that climb, carry control characters or are too long never get past the store.
+# The store does not list keys that contain `..` or control characters, or that are too long.
 NEVER_LISTED = ["..", f"{ID}\x1b[31m", "x" * 900]
 
 
@@ -123,145 +140,167 @@ NEVER_LISTED = ["..", f"{ID}\x1b[31m", "x" * 900]
     "name",
     ["not-a-snapshot", ID.replace("0820", "0230"), f"\u0662\u0660{ID[2:]}", ID.upper(), "x" * 200, *NEVER_LISTED],
 )
-def test_strange_names_are_reported_escaped_and_hide_nothing(world: KeptWorld, name: str) -> None:
-    [kept] = plant(world, "20")
+def test_reports_an_invalid_folder_name_in_escaped_form(env: FakeEnvironment, name: str) -> None:
+    intact = env.plant(snapshot("2026-08-20"))
     for part in ("manifest.json", "data"):
-        world.store.plant(f"{world.layout.snapshots}{name}/{part}", b"{}")
+        env.store.plant(f"{env.layout.snapshots}{name}/{part}", b"{}")
 
-    found = [(each.code, each.name.isprintable(), each.name.isascii()) for each in world.catalog.unreadable]
+    unreadable = env.catalog.unreadable
 
-    assert world.ids == [kept.id]
-    assert name in NEVER_LISTED or found == [(ManifestInvalid.code, True, True)]
+    assert env.stored_snapshot_ids == [intact.id]
+    if name not in NEVER_LISTED:
+        [entry] = unreadable
+        assert entry.code == ManifestInvalid.code
+        assert entry.name.isprintable()
+        assert entry.name.isascii()
 
 
-# What lies in the place of the manifest of the 20th; the code and words of the reason.
 BAD_MANIFESTS = [
     pytest.param(b"", ManifestInvalid.code, "", id="empty"),
     pytest.param(b"[]", ManifestInvalid.code, "", id="a list"),
-    pytest.param(b"{" * 100_000, ManifestInvalid.code, "", id="deep"),
-    pytest.param(b'{"version": 2}', ManifestVersionUnknown.code, "", id="newer"),
+    pytest.param(b"{" * 100_000, ManifestInvalid.code, "", id="deeply nested"),
+    pytest.param(b'{"version": 2}', ManifestVersionUnknown.code, "", id="newer format version"),
     pytest.param(b'{"version": 1}', ManifestInvalid.code, "", id="no fields"),
     pytest.param(b"\xff\xfe\x00", ManifestInvalid.code, "", id="not UTF-8"),
     pytest.param(b"x" * (2 << 20), "store", "", id="huge"),
-    pytest.param(canonical_json(snapshot(at("19")).manifest), ManifestInvalid.code, "", id="of another snapshot"),
     pytest.param(
-        canonical_json(snapshot(at("20"), cluster="edge").manifest),
+        canonical_json(snapshot(moment("2026-08-19")).manifest),
+        ManifestInvalid.code,
+        "",
+        id="belongs to another snapshot",
+    ),
+    pytest.param(
+        canonical_json(snapshot(moment("2026-08-20"), cluster="edge").manifest),
         ManifestInvalid.code,
         "edge",
-        id="of another cluster",
+        id="belongs to another cluster",
     ),
 ]
 
 
-@pytest.mark.parametrize(("body", "code", "words"), BAD_MANIFESTS)
-def test_bad_manifest_is_reported_and_hides_nothing(world: KeptWorld, body: bytes, code: str, words: str) -> None:
-    kept, bad = plant(world, "19..20")
-    world.store.plant(world.layout.manifest(bad.id), body)
+@pytest.mark.parametrize(("body", "code", "reason"), BAD_MANIFESTS)
+def test_invalid_manifest_does_not_hide_other_snapshots(
+    env: FakeEnvironment, body: bytes, code: str, reason: str
+) -> None:
+    intact = env.plant(snapshot("2026-08-19"))
+    bad = env.plant(snapshot("2026-08-20"))
+    env.store.plant(env.layout.manifest(bad.id), body)
 
-    assert world.ids == [kept.id]
-    assert [(e.name, e.code, words in e.reason) for e in world.catalog.unreadable] == [(str(bad.id), code, True)]
+    assert env.stored_snapshot_ids == [intact.id]
+    [entry] = env.catalog.unreadable
+    assert entry.name == str(bad.id)
+    assert entry.code == code
+    assert reason in entry.reason
 
 
-def test_bad_proof_hides_neither_snapshot_nor_other_proofs(world: KeptWorld) -> None:
-    """At 3 a.m. a snapshot whose proof was garbled is still a snapshot."""
-    kept = world.plant(snapshot("2026-08-20 03:00"))
-    world.store.plant(f"{world.layout.verifications(kept.id)}stored-20260820T040000Z-ffffffffffff.json", b"garbled")
-    world.store.plant(
-        f"{world.layout.verifications(kept.id)}intact-20260820T040000Z-ffffffffffff.json", b'{"version": 9}'
+def test_invalid_verification_does_not_hide_the_snapshot_or_other_verifications(env: FakeEnvironment) -> None:
+    intact = env.plant(snapshot("2026-08-20 03:00"))
+    env.store.plant(f"{env.layout.verifications(intact.id)}stored-20260820T040000Z-ffffffffffff.json", b"garbled")
+    env.store.plant(
+        f"{env.layout.verifications(intact.id)}intact-20260820T040000Z-ffffffffffff.json", b'{"version": 9}'
     )
-    world.store.plant(f"{world.layout.verifications(kept.id)}notes.txt", b"hello")
+    env.store.plant(f"{env.layout.verifications(intact.id)}notes.txt", b"hello")
 
-    catalog = world.catalog
+    catalog = env.catalog
 
     assert catalog.snapshots[0].is_verified
     assert len(catalog.unreadable) == 2
 
 
-def test_folder_without_manifest_is_uncommitted(world: KeptWorld) -> None:
-    """An upload under way, or its remains, is told apart by its age."""
-    begun = snapshot("2026-08-20 03:00")
-    world.store.plant(world.layout.data(begun.id), b"x" * 10, modified_at=moment("2026-08-20 03:01"))
+def test_folder_without_manifest_is_uncommitted(env: FakeEnvironment) -> None:
+    """Its age distinguishes an active upload from an abandoned upload."""
+    uncommitted = snapshot("2026-08-20 03:00")
+    env.store.plant(env.layout.data(uncommitted.id), b"x" * 10, modified_at=moment("2026-08-20 03:01"))
 
-    [entry] = world.catalog.uncommitted
+    [entry] = env.catalog.uncommitted
 
-    assert (entry.name, entry.size_bytes, entry.object_count) == (str(begun.id), 10, 1)
+    assert entry.name == str(uncommitted.id)
+    assert entry.size_bytes == 10
+    assert entry.object_count == 1
     assert not entry.is_stale(now=moment("2026-08-20 04:00"), grace=timedelta(hours=24))
     assert entry.is_stale(now=moment("2026-08-21 04:00"), grace=timedelta(hours=24))
 
 
-def test_snapshot_deleted_while_reading_is_left_out(world: KeptWorld) -> None:
-    """Retention of another process may run at any moment."""
-    gone = world.plant(snapshot("2026-08-20 03:00"))
-    kept = world.plant(snapshot("2026-08-20 04:00"))
-    listing = list(world.store.list(world.layout.snapshots))
-    world.store.lose(world.layout.manifest(gone.id))
-    world.store.list = lambda prefix: iter(listing)  # type: ignore[method-assign]  # the listing from before
+def test_omits_a_snapshot_that_is_deleted_after_the_listing(env: FakeEnvironment) -> None:
+    """Another process can apply retention at any time."""
+    deleted = env.plant(snapshot("2026-08-20 03:00"))
+    intact = env.plant(snapshot("2026-08-20 04:00"))
+    listing = list(env.store.list(env.layout.snapshots))
+    env.store.lose(env.layout.manifest(deleted.id))
+    env.store.list = lambda prefix: iter(listing)  # type: ignore[method-assign]  # the stale listing
 
-    catalog = world.catalog
+    catalog = env.catalog
 
-    assert [s.id for s in catalog.snapshots] == [kept.id]
+    assert [s.id for s in catalog.snapshots] == [intact.id]
     assert catalog.unreadable == ()
 
 
-def prove(world: KeptWorld, one: Snapshot, result: str, when: str, token: str = "0" * 12) -> None:
-    proof = one.newest_verifications[VerificationLevel.STORED].replace(at=at(when), result=VerificationResult(result))
-    world.store.plant(
-        f"{world.layout.verifications(one.id)}{VerificationName(proof.level, proof.at, token)}", canonical_json(proof)
-    )
+def add_verification(
+    env: FakeEnvironment, target: Snapshot, result: VerificationResult, *, at: str, token: str = "0" * 12
+) -> None:
+    verification = target.newest_verifications[VerificationLevel.STORED].replace(at=moment(at), result=result)
+    name = VerificationName(verification.level, verification.at, token)
+    env.store.plant(f"{env.layout.verifications(target.id)}{name}", canonical_json(verification))
 
 
-def test_only_deciding_proofs_are_read(world: KeptWorld) -> None:
-    """A snapshot that was verified every day costs no more to list than a new one; an open question hides nothing."""
-    [kept] = plant(world, "01")
+def test_reads_only_up_to_the_newest_conclusive_verification_of_a_level(env: FakeEnvironment) -> None:
+    """Daily verification must not make a snapshot more expensive to list."""
+    stored = env.plant(snapshot("2026-08-01"))
     for day in range(2, 20):
-        prove(world, kept, "passed", f"{day:02}")
+        add_verification(env, stored, VerificationResult.PASSED, at=f"2026-08-{day:02}")
 
-    assert world.catalog.snapshots[0].newest_verifications[VerificationLevel.STORED].at == at("19")
-    assert asked(world)["get"] == 3
-    prove(world, kept, "inconclusive", "20")
-    assert world.catalog.snapshots[0].is_verified
+    assert env.catalog.snapshots[0].newest_verifications[VerificationLevel.STORED].at == moment("2026-08-19")
+    assert pop_request_counts(env)["get"] == 3
 
+    add_verification(env, stored, VerificationResult.INCONCLUSIVE, at="2026-08-20")
 
-@pytest.mark.parametrize("token_of_the_failed", ["000000000001", "ffffffffffff"])
-def test_later_proof_of_the_same_second_decides(world: KeptWorld, token_of_the_failed: str) -> None:
-    [planted] = plant(world, "20")
-    prove(world, planted, "passed", "20T04:00:00.2", "8" * 12)
-    prove(world, planted, "failed", "20T04:00:00.7", token_of_the_failed)
-
-    assert (world.catalog.snapshots[0].is_damaged, world.catalog.newest_verified) == (True, None)
+    assert env.catalog.snapshots[0].is_verified
 
 
-def test_requests_grow_with_what_is_read_and_a_process_reads_each_record_once(world: KeptWorld) -> None:
-    """Never a listing for each snapshot; a list of the newest five reads five manifests."""
-    plant(world, "10T00..19T23,stored")
-    archive = world.archive
+@pytest.mark.parametrize("failed_token", ["000000000001", "ffffffffffff"])
+def test_later_verification_in_the_same_second_takes_precedence(env: FakeEnvironment, failed_token: str) -> None:
+    stored = env.plant(snapshot("2026-08-20"))
+    add_verification(env, stored, VerificationResult.PASSED, at="2026-08-20 04:00:00.2", token="8" * 12)
+    add_verification(env, stored, VerificationResult.FAILED, at="2026-08-20 04:00:00.7", token=failed_token)
 
-    newest = read_catalog(world.archive, newest=5, with_verifications=False)
-    assert ([s.taken_at for s in newest.snapshots], asked(world)["get"]) == ([at(f"19T{h}") for h in range(19, 24)], 5)
-    first = read_catalog(archive)
-    assert (len(first.snapshots), asked(world)) == (
-        240,
-        {"list": 1, "get": 480 + 1},
-    )  # and the index, which is not there
-    assert (read_catalog(archive), asked(world)) == (first, {"list": 1})
+    assert env.catalog.snapshots[0].is_damaged
+    assert env.catalog.newest_verified is None
 
 
-def test_proofs_that_the_manifest_holds_spare_a_reader_their_bytes_and_no_more(world: KeptWorld) -> None:
-    """A copy that another etcd-dr wrote is read from its object; a proof whose object was removed counts no more."""
-    made = snapshot("2026-08-20 03:00")
-    key = world.layout.manifest(made.id)
-    world.store.plant(world.layout.data(made.id), b"")
-    commit_snapshot(world.archive, made.manifest, made.verifications)
-    world.store.calls.clear()
+def test_lists_once_and_reads_only_the_required_uncached_records(env: FakeEnvironment) -> None:
+    snapshots = store_all(env, hourly_snapshots("2026-08-10 00:00", "2026-08-19 23:00", state="stored"))
+    archive = env.archive
 
-    [known] = world.catalog.snapshots
-    assert (known.is_verified, [each for how, each in world.store.calls if how == "get"]) == (True, [key])
+    newest = read_catalog(env.archive, newest=5, with_verifications=False)
+    assert [s.taken_at for s in newest.snapshots] == [s.taken_at for s in snapshots[-5:]]
+    assert pop_request_counts(env)["get"] == 5
 
-    copies = {name: {"version": 1, "level": "notarised"} for name in known.manifest.proofs_at_commit}
-    world.store.plant(key, canonical_json(known.manifest.replace(proofs_at_commit=copies)))
-    assert world.catalog.snapshots[0].verifications == known.verifications
+    complete = read_catalog(archive)
+    assert len(complete.snapshots) == 240
+    # One manifest and one verification per snapshot, plus the attempt to read the index.
+    assert pop_request_counts(env) == {"list": 1, "get": 480 + 1}
 
-    world.store.plant(key, canonical_json(known.manifest))
-    for proof in [each for each in world.store.keys if "/proofs/" in each]:
-        world.store.lose(proof)
-    assert world.catalog.snapshots[0].verifications == ()
+    assert read_catalog(archive) == complete
+    assert pop_request_counts(env) == {"list": 1}
+
+
+def test_verifications_embedded_in_the_manifest_are_only_a_cache(env: FakeEnvironment) -> None:
+    """A copy in an unknown format is read from its object instead. A copy whose object was deleted is ignored."""
+    committed = snapshot("2026-08-20 03:00")
+    key = env.layout.manifest(committed.id)
+    env.store.plant(env.layout.data(committed.id), b"")
+    commit_snapshot(env.archive, committed.manifest, committed.verifications)
+    env.store.calls.clear()
+
+    [listed] = env.catalog.snapshots
+    assert listed.is_verified
+    assert [object_key for operation, object_key in env.store.calls if operation == "get"] == [key]
+
+    copies = {name: {"version": 1, "level": "notarised"} for name in listed.manifest.proofs_at_commit}
+    env.store.plant(key, canonical_json(listed.manifest.replace(proofs_at_commit=copies)))
+    assert env.catalog.snapshots[0].verifications == listed.verifications
+
+    env.store.plant(key, canonical_json(listed.manifest))
+    for verification_key in [object_key for object_key in env.store.keys if "/proofs/" in object_key]:
+        env.store.lose(verification_key)
+    assert env.catalog.snapshots[0].verifications == ()

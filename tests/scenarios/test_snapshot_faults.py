@@ -1,4 +1,4 @@
-"""What can go wrong while a snapshot is taken: each fault ends in a clear error and leaves nothing visible."""
+"""Faults while a snapshot is taken. A failed run raises a specific error and leaves no partial snapshot."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.adapters.scratch import MemoryScratch
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import (
     Cancelled,
@@ -38,240 +40,317 @@ from fakes.etcd import (
     WrongTrailer,
 )
 from fakes.object_store import FakeObjectStore
-from rows import bend, rows
-from scenarios.snapshot_world import SnapshotWorld
 
-STREAM_FAULTS: dict[str, tuple[StreamFault, type[EtcdDrError]]] = {
-    "member killed mid-stream": (DieAfter(40_000), MemberUnreachable),
-    "stream stalled": (StallAfter(40_000), MemberTimeout),
-    "stream truncated with OK": (TruncateAfter(40_000), StreamBroken),
-    "truncated before the first byte": (TruncateAfter(0), StreamBroken),
-    "endless empty messages": (EmptyMessagesAfter(40_000), StreamBroken),
-    "wrong trailer": (WrongTrailer(), StreamBroken),
-    "no trailer": (MissingTrailer(), StreamBroken),
-    "a bit flipped on the way": (FlippedBit(at_byte=40_000), StreamBroken),
-    "more bytes than announced": (WrongRemaining(-4096), StreamBroken),
-    "fewer bytes than announced": (WrongRemaining(4096), StreamBroken),
-}
+STREAM_FAULTS = [
+    pytest.param(DieAfter(40_000), MemberUnreachable, id="member killed mid-stream"),
+    pytest.param(StallAfter(40_000), MemberTimeout, id="stream stalled"),
+    pytest.param(TruncateAfter(40_000), StreamBroken, id="stream truncated with OK"),
+    pytest.param(TruncateAfter(0), StreamBroken, id="truncated before the first byte"),
+    pytest.param(EmptyMessagesAfter(40_000), StreamBroken, id="endless empty messages"),
+    pytest.param(WrongTrailer(), StreamBroken, id="wrong trailer"),
+    pytest.param(MissingTrailer(), StreamBroken, id="no trailer"),
+    pytest.param(FlippedBit(at_byte=40_000), StreamBroken, id="bit flipped in transit"),
+    pytest.param(WrongRemaining(-4096), StreamBroken, id="more bytes than announced"),
+    pytest.param(WrongRemaining(4096), StreamBroken, id="fewer bytes than announced"),
+]
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path, keys=500)
+def env(tmp_path: Path) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, keys=500)
 
 
-@rows("fault, cause", STREAM_FAULTS)
-def test_stream_fault_never_becomes_a_snapshot_and_the_next_member_serves(
-    world: SnapshotWorld, fault: StreamFault, cause: type[EtcdDrError]
+@pytest.mark.parametrize(("fault", "cause"), STREAM_FAULTS)
+def test_discards_a_broken_stream_and_tries_the_next_member(
+    env: FakeEnvironment, fault: StreamFault, cause: type[EtcdDrError]
 ) -> None:
-    world.set(stream_fault=fault)
+    for member in env.cluster.members:
+        member.stream_fault = fault
     with pytest.raises(NoUsableMember) as raised:
-        world.take()
-    assert (isinstance(raised.value.__cause__, cause), len(raised.value.context)) == (True, 3)
-    assert world.has_left_nothing
+        env.take()
+    assert isinstance(raised.value.__cause__, cause)
+    assert len(raised.value.context) == 3
+    assert env.has_left_nothing
 
-    for member in world.cluster.members:
+    for member in env.cluster.members:
         member.start()
-    world.set("m1", "m3", stream_fault=None)
-    outcome = world.take()
+    env.cluster["m1"].stream_fault = None
+    env.cluster["m3"].stream_fault = None
+    outcome = env.take()
 
     assert outcome.source.observed.label == "m3"
     assert [(f.member, f.code) for f in outcome.failed_attempts] == [("m2", cause.code)]
-    assert world.events.of("snapshot.attempt_failed")[-1].fields["member"] == "m2"
-    assert (len(world.catalog.snapshots), world.catalog.uncommitted) == (1, ())
+    assert env.events.of("snapshot.attempt_failed")[-1].fields["member"] == "m2"
+    assert len(env.catalog.snapshots) == 1
+    assert env.catalog.uncommitted == ()
 
 
-def test_named_member_that_fails_is_not_replaced(world: SnapshotWorld) -> None:
-    """Who asked for one member gets its error, not another member's data."""
-    world.cluster["m2"].stream_fault = WrongTrailer()
+def test_does_not_fall_back_if_the_requested_member_fails(env: FakeEnvironment) -> None:
+    env.cluster["m2"].stream_fault = WrongTrailer()
 
     with pytest.raises(StreamBroken) as raised:
-        world.take(endpoint=world.cluster["m2"].endpoint)
+        env.take(endpoint=env.cluster["m2"].endpoint)
 
-    assert raised.value.subject == world.cluster["m2"].endpoint
-    assert world.has_left_nothing
+    assert raised.value.subject == env.cluster["m2"].endpoint
+    assert env.has_left_nothing
 
 
-def test_only_address_is_tried_anew_when_its_connection_breaks(world: SnapshotWorld) -> None:
-    """The member may be back, or the address leads to another one; a member that stays away is told as it was lost."""
-    endpoint = world.cluster["m2"].endpoint
-    world.cluster["m2"].stream_fault = DieAfter(40_000, comes_back=True)
+def test_retries_the_only_endpoint_after_a_lost_connection(env: FakeEnvironment) -> None:
+    """The member may have restarted, or the endpoint may route to another member.
 
-    outcome = world.take(endpoint=endpoint)
+    If it stays down, the original error is raised.
+    """
+    endpoint = env.cluster["m2"].endpoint
+    env.cluster["m2"].stream_fault = DieAfter(40_000, comes_back=True)
+
+    outcome = env.take(endpoint=endpoint)
 
     assert [f.code for f in outcome.failed_attempts] == [MemberUnreachable.code]
-    world.cluster["m2"].stream_fault = DieAfter(40_000)
+    env.cluster["m2"].stream_fault = DieAfter(40_000)
     with pytest.raises(MemberUnreachable, match="connection was lost"):
-        world.take(endpoint=endpoint)
+        env.take(endpoint=endpoint)
 
 
-def test_attempts_are_bounded(world: SnapshotWorld) -> None:
-    world.limit(attempts=2)
-    world.set(stream_fault=WrongTrailer())
+def test_attempts_are_bounded(env: FakeEnvironment) -> None:
+    env.limits = SnapshotLimits(attempts=2)
+    for member in env.cluster.members:
+        member.stream_fault = WrongTrailer()
 
     with pytest.raises(NoUsableMember):
-        world.take()
+        env.take()
 
-    assert len(world.events.of("snapshot.attempt_failed")) == 2
+    assert len(env.events.of("snapshot.attempt_failed")) == 2
 
 
-def test_whole_stream_that_carries_no_database_is_refused(world: SnapshotWorld) -> None:
-    world.set(database=b"not a database at all " * 4000)
+def test_rejects_a_complete_stream_that_is_not_a_database(env: FakeEnvironment) -> None:
+    for member in env.cluster.members:
+        member.database = b"not a database at all " * 4000
 
     with pytest.raises(NoUsableMember) as raised:
-        world.take()
+        env.take()
 
-    assert (type(raised.value.__cause__), world.has_left_nothing) == (StreamBroken, True)
+    assert type(raised.value.__cause__) is StreamBroken
+    assert env.has_left_nothing
 
 
-def test_damaged_database_is_taken_from_another_member(world: SnapshotWorld) -> None:
-    """A member whose disk is bad sends a right trailer; only the examination tells, and the next member serves."""
-    world.damage("m2")
+def test_tries_the_next_member_if_the_database_is_corrupt(env: FakeEnvironment) -> None:
+    """A member with a bad disk sends a valid trailer, so only the database check detects the damage."""
+    env.cluster["m2"].corrupt_database()
 
-    outcome = world.take()
+    outcome = env.take()
 
     assert outcome.source.observed.label == "m3"
     assert [f.code for f in outcome.failed_attempts] == [SnapshotDamaged.code]
-    assert world.catalog.uncommitted == ()
+    assert env.catalog.uncommitted == ()
 
 
-def test_two_damaged_members_end_the_run(world: SnapshotWorld) -> None:
-    """Damage on two members is a finding of its own; the third is not read for it, and nothing is stored."""
-    world.damage()
+def test_gives_up_after_two_corrupt_databases(env: FakeEnvironment) -> None:
+    """Damage on two members is a problem to report in itself, so the third member is not tried."""
+    for member in env.cluster.members:
+        member.corrupt_database()
 
     with pytest.raises(SnapshotDamaged) as raised:
-        world.take()
+        env.take()
 
     assert raised.value.context["member"] == "m3"
     assert "snapshot list" in raised.value.next_step
-    assert len(world.events.of("snapshot.attempt_failed")) == 2
-    assert world.has_left_nothing
+    assert len(env.events.of("snapshot.attempt_failed")) == 2
+    assert env.has_left_nothing
 
 
-def test_diverged_replica_is_stored_and_recorded_as_failed(world: SnapshotWorld) -> None:
-    """A sound copy of a cluster that falls apart may be the last one: it is kept, and never taken for proven."""
-    world.cluster["m3"].diverge()
+def test_diverged_replica_is_stored_and_recorded_as_failed(env: FakeEnvironment) -> None:
+    """This may be the last snapshot of a failing cluster, so it is kept, but it does not count as verified."""
+    env.cluster["m3"].diverge()
 
-    outcome = world.take()
+    outcome = env.take()
 
     [failed] = outcome.failed_verifications
-    [snapshot] = world.catalog.snapshots
+    [snapshot] = env.catalog.snapshots
     assert failed.level is VerificationLevel.CONSISTENT
     assert failed.findings == ("hash.mismatch m3",)
     assert {w.member: w.live_hash == w.file_hash for w in failed.witnesses} == {"m2": True, "m3": False}
     assert snapshot.is_damaged
     assert not snapshot.is_verified
-    assert world.events.of("snapshot.committed")[0].level == "error"
+    assert env.events.of("snapshot.committed")[0].level == "error"
 
 
-SIGTERM = "cancellation.cancel SIGTERM"
-# Orders, the error, and words of its message.
-ENDS = {
-    "the store refuses the upload": ("fail_store begin_upload StoreDenied", StoreDenied, ""),
-    "the store refuses a write": ("fail_store write StoreDenied", StoreDenied, ""),
-    "the store dies in a part": ("store.faults.upload_dies_after_bytes=3000", StoreUnreachable, ""),
-    "the store refuses to commit": ("fail_store commit StoreUnreachable", StoreUnreachable, ""),
-    "the store is full": ("store.faults.capacity_bytes=3000", StoreFull, ""),
-    "the store refuses a proof": ("when read 'fail_store put StoreDenied'", StoreDenied, ""),
-    "the disk fills up": ("scratch.capacity_bytes=40000", LocalStorageFull, ""),
-    "endpoints of two clusters are no choice": ("set m3 cluster_id=0x9999", ForeignCluster, ""),
-    "a stop while receiving": (f"when write '{SIGTERM}'", Cancelled, ""),
-    "a stop while members are asked is not their failure": (f"stop; {SIGTERM}", Cancelled, "SIGTERM"),
-    "a stop while reading back takes the object back": (f"when read '{SIGTERM}'", Cancelled, "SIGTERM"),
-}
+def assert_aborted_cleanly(env: FakeEnvironment) -> None:
+    """Assert that the run did not blame a member or try another, and left nothing to clean up."""
+    assert not env.events.of("snapshot.attempt_failed")
+    assert env.has_left_nothing
 
 
-@rows("orders, kind, words", ENDS)
-def test_run_ends_without_trying_another_member_and_leaves_nothing(
-    world: SnapshotWorld, orders: str, kind: type[EtcdDrError], words: str
-) -> None:
-    with pytest.raises(kind) as raised:
-        bend(world, orders).take()
+@pytest.mark.parametrize(
+    ("operation", "error_type"), [("begin_upload", StoreDenied), ("write", StoreDenied), ("commit", StoreUnreachable)]
+)
+def test_aborts_if_a_store_request_fails(env: FakeEnvironment, operation: str, error_type: type[StoreError]) -> None:
+    env.store.fail(operation, error_type("request failed", subject="fake://"), times=10)
 
-    assert words in raised.value.message
-    assert not world.events.of("snapshot.attempt_failed")
-    assert world.has_left_nothing
+    with pytest.raises(error_type):
+        env.take()
 
-
-@pytest.mark.parametrize("kind", [NoUsableMember, TlsRefused])
-def test_nobody_to_serve_is_told_with_a_reason_for_each(world: SnapshotWorld, kind: type[EtcdDrError]) -> None:
-    """A client certificate that nobody accepts is a matter of TLS, with its own next step, not of sick members."""
-    refusal = TlsRefused("unknown authority", next_step="Check the CA.")
-    if kind is TlsRefused:
-        world.set(errors={"read": refusal})
-    else:
-        world.stop()
-
-    with pytest.raises(kind) as raised:
-        world.take()
-
-    assert (set(raised.value.context), world.has_left_nothing) == (set(world.cluster.endpoints), True)
-    assert (raised.value.next_step == refusal.next_step) is (kind is TlsRefused)
+    assert_aborted_cleanly(env)
 
 
-def test_database_that_does_not_fit_into_memory_is_refused(world: SnapshotWorld) -> None:
-    """Above the limit nothing is streamed at all, and the error says what to set."""
-    world.scratch = MemoryScratch(limit_bytes=1000)
+def test_aborts_if_the_upload_is_interrupted(env: FakeEnvironment) -> None:
+    env.store.faults.upload_dies_after_bytes = 3000
+
+    with pytest.raises(StoreUnreachable):
+        env.take()
+
+    assert_aborted_cleanly(env)
+
+
+def test_aborts_if_the_store_is_full(env: FakeEnvironment) -> None:
+    env.store.faults.capacity_bytes = 3000
+
+    with pytest.raises(StoreFull):
+        env.take()
+
+    assert_aborted_cleanly(env)
+
+
+def test_aborts_if_a_verification_cannot_be_stored(env: FakeEnvironment) -> None:
+    denied = StoreDenied("access denied", subject="fake://")
+    env.store.on_first_chunk("read", lambda: env.store.fail("put", denied, times=10))
+
+    with pytest.raises(StoreDenied):
+        env.take()
+
+    assert_aborted_cleanly(env)
+
+
+def test_aborts_if_the_scratch_disk_is_full(env: FakeEnvironment) -> None:
+    env.scratch.capacity_bytes = 40_000
+
+    with pytest.raises(LocalStorageFull):
+        env.take()
+
+    assert_aborted_cleanly(env)
+
+
+def test_aborts_if_the_endpoints_belong_to_two_clusters(env: FakeEnvironment) -> None:
+    env.cluster["m3"].cluster_id = 0x9999
+
+    with pytest.raises(ForeignCluster):
+        env.take()
+
+    assert_aborted_cleanly(env)
+
+
+def test_aborts_if_canceled_during_the_upload(env: FakeEnvironment) -> None:
+    env.store.on_first_chunk("write", lambda: env.cancellation.cancel("SIGTERM"))
+
+    with pytest.raises(Cancelled):
+        env.take()
+
+    assert_aborted_cleanly(env)
+
+
+def test_cancellation_takes_precedence_over_unreachable_members(env: FakeEnvironment) -> None:
+    env.cluster.stop("m1", "m2", "m3")
+    env.cancellation.cancel("SIGTERM")
+
+    with pytest.raises(Cancelled, match="SIGTERM"):
+        env.take()
+
+    assert_aborted_cleanly(env)
+
+
+def test_deletes_the_uploaded_object_if_canceled_while_reading_it_back(env: FakeEnvironment) -> None:
+    env.store.on_first_chunk("read", lambda: env.cancellation.cancel("SIGTERM"))
+
+    with pytest.raises(Cancelled, match="SIGTERM"):
+        env.take()
+
+    assert_aborted_cleanly(env)
+
+
+def test_reports_a_reason_per_endpoint_if_all_members_are_down(env: FakeEnvironment) -> None:
+    env.cluster.stop("m1", "m2", "m3")
+
+    with pytest.raises(NoUsableMember) as raised:
+        env.take()
+
+    assert set(raised.value.context) == set(env.cluster.endpoints)
+    assert env.has_left_nothing
+
+
+def test_raises_the_tls_error_if_all_members_reject_the_certificate(env: FakeEnvironment) -> None:
+    """The members are healthy, so the user needs the hint about TLS."""
+    for member in env.cluster.members:
+        member.errors["read"] = TlsRefused("unknown authority", next_step="Check the CA.")
+
+    with pytest.raises(TlsRefused) as raised:
+        env.take()
+
+    assert raised.value.next_step == "Check the CA."
+    assert set(raised.value.context) == set(env.cluster.endpoints)
+    assert env.has_left_nothing
+
+
+def test_rejects_a_database_above_the_memory_limit_before_streaming(env: FakeEnvironment) -> None:
+    env.scratch = MemoryScratch(limit_bytes=1000)
 
     with pytest.raises(LocalStorageFull) as raised:
-        world.take()
+        env.take()
 
     assert "scratch" in raised.value.next_step
-    assert not any(method == "snapshot" for _, method in world.cluster.calls)
+    assert env.cluster.callees("snapshot") == []
 
 
-class CorruptingStore(FakeObjectStore):
-    """Flips a bit of whatever is read for the first time, or cuts it."""
-
-    cuts = False
-
+class BitFlippingStore(FakeObjectStore):
     def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
-        if self.cuts:
-            self.truncate(key, size_bytes=100)
-        else:
-            self.flip_bit(key, offset=100)
+        self.flip_bit(key, offset=100)
         return super().read(key)
 
 
-@pytest.mark.parametrize("words", ["checksum of the object", "has 100 bytes"])
-def test_store_that_corrupts_what_it_holds_is_found_before_the_commit(world: SnapshotWorld, words: str) -> None:
-    """The object is read back; what differs never becomes a snapshot, and no other member is tried for it."""
-    world.store = store = CorruptingStore(now=world.clock.now)
-    store.cuts = "100" in words
+class TruncatingStore(FakeObjectStore):
+    def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
+        self.truncate(key, size_bytes=100)
+        return super().read(key)
 
-    with pytest.raises(StoreError, match=words) as raised:
-        world.take()
+
+@pytest.mark.parametrize(
+    ("store_class", "message"), [(BitFlippingStore, "checksum of the object"), (TruncatingStore, "has 100 bytes")]
+)
+def test_detects_corruption_by_the_store_before_the_commit(
+    env: FakeEnvironment, store_class: type[FakeObjectStore], message: str
+) -> None:
+    env.store = store_class(now=env.clock.now)
+
+    with pytest.raises(StoreError, match=message) as raised:
+        env.take()
 
     assert raised.value.subject.startswith("fake://")
-    assert not world.events.of("snapshot.attempt_failed")
-    assert world.has_left_nothing
+    assert_aborted_cleanly(env)
 
 
-def test_store_that_cannot_be_read_leaves_the_question_open(world: SnapshotWorld) -> None:
-    """Credentials that may write and not read are no damage: the snapshot exists and does not count as proven."""
-    world.store.fail("read", StoreDenied("no right to read"))
+def test_write_only_credentials_produce_an_unverified_snapshot(env: FakeEnvironment) -> None:
+    env.store.fail("read", StoreDenied("access denied"))
 
-    outcome = world.take()
+    outcome = env.take()
 
     assert outcome.snapshot.newest_verifications[VerificationLevel.STORED].result is VerificationResult.INCONCLUSIVE
     assert not outcome.snapshot.is_verified
     assert not outcome.snapshot.is_damaged
 
 
-def test_lost_answer_to_the_manifest_keeps_the_data(world: SnapshotWorld) -> None:
-    """Once the manifest was tried it may have arrived, so its data stays for the sweep to judge."""
-    world.store.fail_key("manifest.json", StoreUnreachable("no answer"))
+def test_keeps_the_data_if_writing_the_manifest_times_out(env: FakeEnvironment) -> None:
+    """The manifest may have been written, so only a later sweep can safely delete the data."""
+    env.store.fail_key("manifest.json", StoreUnreachable("timed out"))
 
     with pytest.raises(StoreUnreachable):
-        world.take()
+        env.take()
 
-    assert (world.catalog.snapshots, [left.object_count for left in world.catalog.uncommitted]) == ((), [4])
+    assert env.catalog.snapshots == ()
+    assert [entry.object_count for entry in env.catalog.uncommitted] == [4]
 
 
-def test_leftovers_of_killed_processes_are_swept_first(world: SnapshotWorld) -> None:
-    """A scratch copy is a database in clear: the next run removes what a killed one left."""
-    world.scratch.stale = ("etcd-dr-scratch-0123456789abcdef",)
+def test_leftovers_of_killed_processes_are_swept_first(env: FakeEnvironment) -> None:
+    """A scratch file contains an unencrypted database."""
+    env.scratch.stale = ("etcd-dr-scratch-0123456789abcdef",)
 
-    world.take()
+    env.take()
 
-    assert world.events.names[0] == "scratch.swept"
+    assert env.events.names[0] == "scratch.swept"

@@ -1,4 +1,4 @@
-"""Stored snapshots are verified and fetched: damage is found and named, and nothing else is taken for damage."""
+"""Verifying and fetching stored snapshots. Damage is detected, and other failures are not mistaken for damage."""
 
 from __future__ import annotations
 
@@ -8,97 +8,114 @@ from pathlib import Path
 
 import pytest
 
+from builders.environment import FakeEnvironment
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationOrigin
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationOrigin, VerificationResult
 from etcd_dr.errors import (
     Cancelled,
     DecryptionFailed,
     EtcdDrError,
     FileExists,
     IdentityMissing,
+    ObjectLocked,
     ObjectMissing,
     SnapshotDamaged,
+    StoreDenied,
+    StoreFull,
+    StoreMisconfigured,
     StoreUnreachable,
     UnsupportedFormat,
 )
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome
+from fakes.catalog import with_manifest
+from fakes.codec import FakeDecoder
 from fakes.etcd import snapshot_file
 from fakes.login import fake_hash
-from fakes.shorthand import changed
-from rows import bend, rows
-from scenarios.snapshot_world import SnapshotWorld
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path)
+def env(tmp_path: Path) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, keys=300)
 
 
 @pytest.fixture
-def taken(world: SnapshotWorld) -> Snapshot:
-    return world.take().snapshot
+def snapshot(env: FakeEnvironment) -> Snapshot:
+    return env.take().snapshot
 
 
-def results(outcome: VerifyOutcome) -> str:
-    return " ".join(f"{proof.level}:{proof.result}" for proof in outcome.verifications)
+def results(outcome: VerifyOutcome) -> list[tuple[VerificationLevel, VerificationResult]]:
+    return [(verification.level, verification.result) for verification in outcome.verifications]
 
 
-SOUND, COMPACTED = "stored:passed intact:passed", "cluster.write 999; cluster.compact 999"
+STORED_PASSED = (VerificationLevel.STORED, VerificationResult.PASSED)
+INTACT_PASSED = (VerificationLevel.INTACT, VerificationResult.PASSED)
 
 
-def test_sound_snapshot_gets_new_proofs_from_the_stored_object_unless_it_is_a_dry_look(
-    world: SnapshotWorld, taken: Snapshot
-) -> None:
-    keys = world.store.keys
-    world.verify(taken, record=False)
-    assert world.store.keys == keys
+def test_records_new_verifications_unless_recording_is_disabled(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    keys = env.store.keys
+    env.verify(snapshot, record=False)
+    assert env.store.keys == keys
 
-    outcome = world.verify(taken)
+    outcome = env.verify(snapshot)
 
-    intact = world.catalog.snapshots[0].newest_verifications[VerificationLevel.INTACT]
-    assert (results(outcome), outcome.skipped, world.scratch.left_behind) == (SOUND, (), [])
-    assert (intact.made_from, intact.at > taken.taken_at) == (VerificationOrigin.STORED_OBJECT, True)
-
-
-def test_stored_alone_needs_neither_identity_nor_scratch(world: SnapshotWorld, taken: Snapshot) -> None:
-    world.hold_keys()
-    expected_before = len(world.scratch.expected)
-
-    assert results(world.verify(taken, up_to=VerificationLevel.STORED)) == "stored:passed"
-    assert len(world.scratch.expected) == expected_before
+    intact = env.catalog.snapshots[0].newest_verifications[VerificationLevel.INTACT]
+    assert results(outcome) == [STORED_PASSED, INTACT_PASSED]
+    assert outcome.skipped == ()
+    assert env.scratch.left_behind == []
+    assert intact.made_from == VerificationOrigin.STORED_OBJECT
+    assert intact.at > snapshot.taken_at
 
 
-DAMAGE = {
-    "one flipped bit": ("spoil flip_bit offset=500", "stored.digest"),
-    "a short object": ("spoil truncate size_bytes=1000", "stored.size"),
-    "a manifest whose data is gone": ("spoil lose", "stored.missing"),
-}
+def test_stored_level_requires_no_identity_or_scratch_space(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    env.decoder = FakeDecoder(identities=())
+    expected_before = len(env.scratch.expected)
+
+    assert results(env.verify(snapshot, up_to=VerificationLevel.STORED)) == [STORED_PASSED]
+    assert len(env.scratch.expected) == expected_before
 
 
-@rows("orders, finding", DAMAGE)
-def test_damage_fails_the_proof_and_marks_the_snapshot(
-    world: SnapshotWorld, taken: Snapshot, orders: str, finding: str
-) -> None:
-    outcome = bend(world, orders).verify(taken)
-
-    assert (results(outcome), outcome.verifications[0].findings, outcome.is_damaged) == (
-        "stored:failed",
-        (finding,),
-        True,
-    )
-    assert [n.level for n in outcome.skipped] == [VerificationLevel.INTACT]
-    assert (world.catalog.snapshots[0].is_damaged, world.catalog.snapshots[0].level) == (True, None)
-    assert world.events.of("snapshot.verified")[0].level == "error"
+def assert_marked_as_damaged(env: FakeEnvironment, outcome: VerifyOutcome, *, finding: str) -> None:
+    assert results(outcome) == [(VerificationLevel.STORED, VerificationResult.FAILED)]
+    assert outcome.verifications[0].findings == (finding,)
+    assert outcome.is_damaged
+    assert [skipped.level for skipped in outcome.skipped] == [VerificationLevel.INTACT]
+    assert env.catalog.snapshots[0].is_damaged
+    assert env.catalog.snapshots[0].level is None
+    assert env.events.of("snapshot.verified")[0].level == "error"
 
 
-def test_data_of_another_snapshot_is_found(world: SnapshotWorld, taken: Snapshot) -> None:
-    """Swapped objects are each sound in themselves; the digest tells."""
-    world.database.put(b"/registry/pods/default/new", b"new")
-    world.share(world.database)
-    other = world.take().snapshot
-    world.store.plant(world.layout.data(taken.id), world.store.body(world.layout.data(other.id)))
+def test_detects_a_flipped_bit(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    env.store.flip_bit(env.layout.data(snapshot.id), offset=500)
 
-    outcome = world.verify(taken)
+    outcome = env.verify(snapshot)
+
+    assert_marked_as_damaged(env, outcome, finding="stored.digest")
+
+
+def test_detects_a_truncated_object(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    env.store.truncate(env.layout.data(snapshot.id), size_bytes=1000)
+
+    outcome = env.verify(snapshot)
+
+    assert_marked_as_damaged(env, outcome, finding="stored.size")
+
+
+def test_detects_a_missing_object(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    env.store.lose(env.layout.data(snapshot.id))
+
+    outcome = env.verify(snapshot)
+
+    assert_marked_as_damaged(env, outcome, finding="stored.missing")
+
+
+def test_detects_the_data_of_another_snapshot(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    """The object is a valid snapshot, but it does not match the manifest."""
+    env.database.put(b"/registry/pods/default/new", b"new")
+    env.share(env.database)
+    other = env.take().snapshot
+    env.store.plant(env.layout.data(snapshot.id), env.store.body(env.layout.data(other.id)))
+
+    outcome = env.verify(snapshot)
 
     assert outcome.is_damaged
 
@@ -106,94 +123,152 @@ def test_data_of_another_snapshot_is_found(world: SnapshotWorld, taken: Snapshot
 @pytest.mark.parametrize(
     "field", ["revision", "status_hash", "live_keys", "all_records", "compact_revision", "size_bytes"]
 )
-def test_number_of_the_manifest_that_the_database_contradicts_is_found(
-    world: SnapshotWorld, taken: Snapshot, field: str
+def test_detects_a_manifest_field_that_does_not_match_the_database(
+    env: FakeEnvironment, snapshot: Snapshot, field: str
 ) -> None:
-    """The size bounds what is unpacked; a database beyond it is a contradiction, not a full disk."""
-    outcome = world.verify(changed(taken, database=taken.manifest.database.replace(**{field: 4711})))
+    """`size_bytes` limits decompression. Exceeding it must be reported as damage, not as a full disk."""
+    outcome = env.verify(with_manifest(snapshot, database=snapshot.manifest.database.replace(**{field: 4711})))
 
-    assert (results(outcome), outcome.is_damaged) == ("stored:passed intact:failed", True)
-    assert field == "size_bytes" or any(
-        each.startswith(f"manifest.{field}") for each in outcome.verifications[-1].findings
-    )
-
-
-# Orders; the proofs that are made where members are at hand; the code of the first one that is not, and words of why.
-NO_DAMAGE = {
-    "members that hold the revision agree": ("", f"{SOUND} consistent:passed", None, ""),
-    "members have compacted past it": (COMPACTED, f"{SOUND} consistent:inconclusive", None, ""),
-    "members are of a recovered cluster": ("cluster.cluster_id=0x1234", SOUND, "etcd.foreign_cluster", ""),
-    "members refuse the login, and are not silent": ("set denies=True", SOUND, "etcd.denied", "denies access"),
-    "no identity": ("hold_keys", "stored:passed", IdentityMissing.code, ""),
-    "a wrong identity": ("hold_keys age1mallory", "stored:passed", DecryptionFailed.code, ""),
-}
+    assert results(outcome) == [STORED_PASSED, (VerificationLevel.INTACT, VerificationResult.FAILED)]
+    assert outcome.is_damaged
+    if field != "size_bytes":
+        assert any(finding.startswith(f"manifest.{field}") for finding in outcome.verifications[-1].findings)
 
 
-@rows("orders, made, code, words", NO_DAMAGE)
-def test_what_is_no_damage(
-    world: SnapshotWorld, taken: Snapshot, orders: str, made: str, code: str | None, words: str
-) -> None:
-    outcome = bend(world, orders).verify(taken, up_to=VerificationLevel.CONSISTENT, live=True)
+def assert_still_verified(env: FakeEnvironment, outcome: VerifyOutcome) -> None:
+    assert not outcome.is_damaged
+    assert env.catalog.snapshots[0].is_verified
 
-    assert (results(outcome), outcome.is_damaged, world.catalog.snapshots[0].is_verified) == (made, False, True)
-    assert [n.level for n in outcome.skipped] == [VerificationLevel.INTACT, VerificationLevel.CONSISTENT][
-        len(outcome.verifications) - 1 :
+
+def test_consistency_check_passes_if_the_members_have_the_revision(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    outcome = env.verify(snapshot, up_to=VerificationLevel.CONSISTENT, live=True)
+
+    assert results(outcome) == [STORED_PASSED, INTACT_PASSED, (VerificationLevel.CONSISTENT, VerificationResult.PASSED)]
+    assert outcome.skipped == ()
+    assert_still_verified(env, outcome)
+
+
+def test_consistency_check_is_inconclusive_after_a_compaction(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    env.cluster.write(999)
+    env.cluster.compact(999)
+
+    outcome = env.verify(snapshot, up_to=VerificationLevel.CONSISTENT, live=True)
+
+    assert results(outcome) == [
+        STORED_PASSED,
+        INTACT_PASSED,
+        (VerificationLevel.CONSISTENT, VerificationResult.INCONCLUSIVE),
     ]
-    assert [(n.code, words in n.reason) for n in outcome.skipped[:1]] == ([(code, True)] if code else [])
+    assert outcome.skipped == ()
+    assert_still_verified(env, outcome)
 
 
-def test_unknown_stage_and_hostile_ids_in_a_manifest_damage_nothing(world: SnapshotWorld, taken: Snapshot) -> None:
-    stages, source = taken.manifest.stages, taken.manifest.source.replace(cluster_id="not hex", member_id="z" * 100)
+def test_skips_the_consistency_check_if_the_cluster_id_changed(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    env.cluster.cluster_id = 0x1234
 
-    newer = world.verify(changed(taken, stages=(*stages, stages[0].replace(name="brotli"))))
-    hostile = world.verify(changed(taken, source=source), up_to=VerificationLevel.CONSISTENT, live=True)
+    outcome = env.verify(snapshot, up_to=VerificationLevel.CONSISTENT, live=True)
 
-    assert (newer.is_damaged, newer.skipped[0].code) == (False, UnsupportedFormat.code)
-    assert [n.code for n in hostile.skipped] == ["etcd.foreign_cluster"]
+    assert results(outcome) == [STORED_PASSED, INTACT_PASSED]
+    [skipped] = outcome.skipped
+    assert skipped.level == VerificationLevel.CONSISTENT
+    assert skipped.code == "etcd.foreign_cluster"
+    assert_still_verified(env, outcome)
 
 
-def test_store_that_cannot_be_read_leaves_the_question_open_and_unrecorded(
-    world: SnapshotWorld, taken: Snapshot
-) -> None:
-    keys = world.store.keys
+def test_skips_the_consistency_check_if_the_members_deny_access(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    for member in env.cluster.members:
+        member.denies = True
 
-    outcome = bend(world, "fail_store read StoreDenied").verify(taken)
+    outcome = env.verify(snapshot, up_to=VerificationLevel.CONSISTENT, live=True)
 
-    assert (results(outcome), outcome.is_damaged, world.store.keys) == ("stored:inconclusive", False, keys)
+    assert results(outcome) == [STORED_PASSED, INTACT_PASSED]
+    [skipped] = outcome.skipped
+    assert skipped.level == VerificationLevel.CONSISTENT
+    assert skipped.code == "etcd.denied"
+    assert "denies access" in skipped.reason
+    assert_still_verified(env, outcome)
 
 
 @pytest.mark.parametrize(
-    "error", ["StoreDenied", "StoreMisconfigured", "StoreFull", "StoreUnreachable", "ObjectLocked"]
+    ("identities", "code"),
+    [
+        pytest.param((), IdentityMissing.code, id="no identity"),
+        pytest.param(("age1mallory",), DecryptionFailed.code, id="wrong identity"),
+    ],
 )
-def test_store_that_cannot_be_written_does_not_cost_the_verdict(
-    world: SnapshotWorld, taken: Snapshot, error: str
+def test_skips_the_higher_levels_if_it_cannot_decrypt(
+    env: FakeEnvironment, snapshot: Snapshot, identities: tuple[str, ...], code: str
 ) -> None:
-    outcome = bend(world, f"fail_store put {error}").verify(taken)
+    env.decoder = FakeDecoder(identities=identities)
 
-    assert (results(outcome), outcome.store_error_message) == (SOUND, "fake://: the store will not")
+    outcome = env.verify(snapshot, up_to=VerificationLevel.CONSISTENT, live=True)
+
+    assert results(outcome) == [STORED_PASSED]
+    assert [skipped.level for skipped in outcome.skipped] == [VerificationLevel.INTACT, VerificationLevel.CONSISTENT]
+    assert outcome.skipped[0].code == code
+    assert_still_verified(env, outcome)
 
 
-def test_stop_in_the_middle_leaves_no_scratch(world: SnapshotWorld, taken: Snapshot) -> None:
+def test_skips_checks_for_an_unknown_stage_or_invalid_ids_in_the_manifest(
+    env: FakeEnvironment, snapshot: Snapshot
+) -> None:
+    stages = snapshot.manifest.stages
+    source = snapshot.manifest.source.replace(cluster_id="not hex", member_id="z" * 100)
+
+    newer = env.verify(with_manifest(snapshot, stages=(*stages, stages[0].replace(name="brotli"))))
+    invalid_ids = env.verify(with_manifest(snapshot, source=source), up_to=VerificationLevel.CONSISTENT, live=True)
+
+    assert not newer.is_damaged
+    assert newer.skipped[0].code == UnsupportedFormat.code
+    assert [n.code for n in invalid_ids.skipped] == ["etcd.foreign_cluster"]
+
+
+def test_denied_read_is_inconclusive_and_is_not_recorded(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    keys_before = env.store.keys
+    env.store.fail("read", StoreDenied("access denied", subject="fake://"), times=10)
+
+    outcome = env.verify(snapshot)
+
+    assert results(outcome) == [(VerificationLevel.STORED, VerificationResult.INCONCLUSIVE)]
+    assert not outcome.is_damaged
+    assert env.store.keys == keys_before
+
+
+@pytest.mark.parametrize("error_type", [StoreDenied, StoreMisconfigured, StoreFull, StoreUnreachable, ObjectLocked])
+def test_returns_the_results_even_if_they_cannot_be_stored(
+    env: FakeEnvironment, snapshot: Snapshot, error_type: type[EtcdDrError]
+) -> None:
+    env.store.fail("put", error_type("write failed", subject="fake://"), times=10)
+
+    outcome = env.verify(snapshot)
+
+    assert results(outcome) == [STORED_PASSED, INTACT_PASSED]
+    assert outcome.store_error_message == "fake://: write failed"
+
+
+def test_cancellation_leaves_no_scratch_files(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    env.store.on_first_chunk("read", lambda: env.cancellation.cancel("SIGTERM"))
+
     with pytest.raises(Cancelled):
-        bend(world, "when read 'cancellation.cancel SIGTERM'").verify(taken)
+        env.verify(snapshot)
 
-    assert world.scratch.left_behind == []
+    assert env.scratch.left_behind == []
 
 
-def test_what_an_older_snapshot_expects_is_found_by_a_verification(world: SnapshotWorld) -> None:
-    """Its manifest has no word of it. Each new proof has: of several, a catalogue reads only the newest."""
-    world.share(replace(world.database, users={"root": fake_hash("before")}))
-    taken = world.take().snapshot
+def test_verification_adds_the_expectations_that_an_older_manifest_lacks(env: FakeEnvironment) -> None:
+    """Every new verification must repeat them, because the catalog reads only the newest verification."""
+    env.share(replace(env.database, users={"root": fake_hash("before")}))
+    taken = env.take().snapshot
     older = taken.with_records(manifest=taken.manifest.replace(expects=None))
 
-    first = world.verify(older).snapshot
-    second = world.verify(first).snapshot
+    first = env.verify(older).snapshot
+    second = env.verify(first).snapshot
 
     assert older.expects is None
     assert first.expects is not None
     assert first.expects == second.expects == taken.expects
-    assert [proof.expects is not None for proof in second.verifications].count(True) == 2
-    assert world.catalog.snapshots[0].expects == taken.expects
+    assert [verification.expects is not None for verification in second.verifications].count(True) == 2
+    assert env.catalog.snapshots[0].expects == taken.expects
 
 
 @pytest.fixture
@@ -202,48 +277,71 @@ def target(tmp_path: Path) -> Path:
     return tmp_path / "out" / "snapshot.db"
 
 
-def test_fetched_file_is_the_snapshot_with_its_trailer(world: SnapshotWorld, taken: Snapshot, target: Path) -> None:
-    """It is what `etcdctl snapshot save` would have written, and nobody else may read it."""
-    fetched = world.fetch(taken, target)
+def test_fetched_file_is_the_snapshot_with_its_trailer(env: FakeEnvironment, snapshot: Snapshot, target: Path) -> None:
+    """The file matches the output of `etcdctl snapshot save`, and only its owner can read it."""
+    fetched = env.fetch(snapshot, target)
 
-    assert fetched.path.read_bytes() == snapshot_file(world.database.to_bytes())
-    assert fetched.digest == taken.manifest.plain_digest
+    assert fetched.path.read_bytes() == snapshot_file(env.database.to_bytes())
+    assert fetched.digest == snapshot.manifest.plain_digest
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
     assert [path.name for path in target.parent.iterdir()] == ["snapshot.db"]
 
 
-NOT_FETCHED = {
-    "changed bytes are not blamed on the key": (
-        "spoil flip_bit offset=300",
-        SnapshotDamaged,
-        "the object has checksum",
-    ),
-    "a short object": ("spoil truncate size_bytes=300", SnapshotDamaged, ""),
-    "a lost object": ("spoil lose", ObjectMissing, ""),
-    "a read breaks off": ("store.chunk_bytes=1000; store.faults.read_breaks_after_bytes=2000", StoreUnreachable, ""),
-    "a wrong identity": ("hold_keys age1mallory", DecryptionFailed, ""),
-}
-
-
-@rows("orders, kind, words", NOT_FETCHED)
-def test_whatever_goes_wrong_no_file_appears(
-    world: SnapshotWorld, taken: Snapshot, target: Path, orders: str, kind: type[EtcdDrError], words: str
+def test_fetch_reports_corruption_as_damage_and_not_as_a_wrong_key(
+    env: FakeEnvironment, snapshot: Snapshot, target: Path
 ) -> None:
-    with pytest.raises(kind) as raised:
-        bend(world, orders).fetch(taken, target)
+    env.store.flip_bit(env.layout.data(snapshot.id), offset=300)
 
-    assert (words in raised.value.message, list(target.parent.iterdir())) == (True, [])
+    with pytest.raises(SnapshotDamaged, match="the object has checksum"):
+        env.fetch(snapshot, target)
+
+    assert list(target.parent.iterdir()) == []
 
 
-def test_existing_file_is_kept_unless_overwriting_is_asked_for(
-    world: SnapshotWorld, taken: Snapshot, target: Path
-) -> None:
+def test_fetch_of_a_truncated_object_leaves_no_file(env: FakeEnvironment, snapshot: Snapshot, target: Path) -> None:
+    env.store.truncate(env.layout.data(snapshot.id), size_bytes=300)
+
+    with pytest.raises(SnapshotDamaged):
+        env.fetch(snapshot, target)
+
+    assert list(target.parent.iterdir()) == []
+
+
+def test_fetch_of_a_missing_object_leaves_no_file(env: FakeEnvironment, snapshot: Snapshot, target: Path) -> None:
+    env.store.lose(env.layout.data(snapshot.id))
+
+    with pytest.raises(ObjectMissing):
+        env.fetch(snapshot, target)
+
+    assert list(target.parent.iterdir()) == []
+
+
+def test_interrupted_fetch_leaves_no_file(env: FakeEnvironment, snapshot: Snapshot, target: Path) -> None:
+    env.store.chunk_bytes = 1000
+    env.store.faults.read_breaks_after_bytes = 2000
+
+    with pytest.raises(StoreUnreachable):
+        env.fetch(snapshot, target)
+
+    assert list(target.parent.iterdir()) == []
+
+
+def test_fetch_with_the_wrong_identity_leaves_no_file(env: FakeEnvironment, snapshot: Snapshot, target: Path) -> None:
+    env.decoder = FakeDecoder(identities=("age1mallory",))
+
+    with pytest.raises(DecryptionFailed):
+        env.fetch(snapshot, target)
+
+    assert list(target.parent.iterdir()) == []
+
+
+def test_fetch_overwrites_a_file_only_on_request(env: FakeEnvironment, snapshot: Snapshot, target: Path) -> None:
     target.write_bytes(b"mine")
 
     with pytest.raises(FileExists):
-        world.fetch(taken, target)
-    kept = target.read_bytes()
-    world.fetch(taken, target, overwrite=True)
+        env.fetch(snapshot, target)
+    original_contents = target.read_bytes()
+    env.fetch(snapshot, target, overwrite=True)
 
-    assert kept == b"mine"
-    assert target.stat().st_size == taken.manifest.database.size_bytes
+    assert original_contents == b"mine"
+    assert target.stat().st_size == snapshot.manifest.database.size_bytes

@@ -1,9 +1,8 @@
-"""Whose prefix it is: the marker says it, and a cluster is known again by what it holds, under whichever id."""
+"""Ownership of a store prefix. The marker lists the owner's cluster IDs, and a cluster is recognized by its data."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from copy import deepcopy
 from pathlib import Path
 
@@ -19,22 +18,20 @@ from etcd_dr.errors import ForeignCluster, ManifestInvalid, StoreDenied
 from fakes.codec import FakeDecoder
 from fakes.etcd_database import EtcdDatabase
 from fakes.signers import Person, signatures_of
-from rows import bend
 
 NEW_ID = 0x1234
-Change = Callable[[EtcdDatabase], EtcdDatabase]
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> FakeEnvironment:
-    """An operator: it encrypts, and cannot decrypt."""
-    world = FakeEnvironment(tmp_path, keys=100)
-    world.decoder = FakeDecoder(identities=())
-    return world
+def env(tmp_path: Path) -> FakeEnvironment:
+    """An environment that can encrypt but not decrypt, like the operator."""
+    env = FakeEnvironment(tmp_path, keys=100)
+    env.decoder = FakeDecoder(identities=())
+    return env
 
 
 def kubernetes(uid: str, *, prefix: str = "/registry", keys: int = 100) -> EtcdDatabase:
-    """Return a database with the namespace by whose uid a cluster is known."""
+    """Return a Kubernetes database. The UID of its kube-system namespace identifies the cluster."""
     database = EtcdDatabase.of_keys(keys)
     metadata = {"name": "kube-system", "uid": uid}
     value = json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}).encode()
@@ -43,7 +40,7 @@ def kubernetes(uid: str, *, prefix: str = "/registry", keys: int = 100) -> EtcdD
 
 
 def restored(database: EtcdDatabase) -> EtcdDatabase:
-    """Return it after `etcdutl snapshot restore --bump-revision 1000000 --mark-compacted`, and some writes."""
+    """Return a copy after `etcdutl snapshot restore --bump-revision 1000000 --mark-compacted` and some writes."""
     database = deepcopy(database)
     database.revision += 1_000_000
     database.compact(database.revision)
@@ -52,12 +49,8 @@ def restored(database: EtcdDatabase) -> EtcdDatabase:
     return database
 
 
-def other(_: EtcdDatabase) -> EtcdDatabase:
-    return EtcdDatabase.of_keys(300, value_bytes=40)
-
-
 def rewritten(database: EtcdDatabase) -> EtcdDatabase:
-    """Return it after each of its keys was written again, and a compaction."""
+    """Return a copy in which every key was overwritten and the history was compacted."""
     database = deepcopy(database)
     for number in range(100):
         database.put(b"/registry/pods/default/pod-%06d" % number, b"heartbeat")
@@ -65,202 +58,264 @@ def rewritten(database: EtcdDatabase) -> EtcdDatabase:
     return database
 
 
+ORIGINAL = EtcdDatabase.of_keys(100)
+UNRELATED = EtcdDatabase.of_keys(300, value_bytes=40)
+CUSTOM_PREFIX = kubernetes("a", prefix="/eu/k8s")
+MISMATCH = "data does not match snapshot"
+
+
+def assert_owns_prefix(env: FakeEnvironment) -> None:
+    """Assert that the next snapshot succeeds without warnings, and that the marker has the current cluster ID."""
+    assert not env.take().warnings
+    marker = ClusterMarker.model_validate(json.loads(env.store.body(env.layout.marker)))
+    assert marker.etcd_cluster_ids[-1] == f"{env.cluster.cluster_id:x}"
+
+
+def was_recognized_under_new_id(env: FakeEnvironment) -> bool:
+    return any(event.fields["same_as"] for event in env.events.of("prefix.claimed")[1:])
+
+
 @pytest.mark.parametrize(
-    ("before", "change", "cluster_id", "why_not"),
+    ("before", "after"),
     [
-        pytest.param(None, restored, NEW_ID, "", id="restored by hand"),
-        pytest.param(kubernetes("a"), lambda _: kubernetes("a", keys=7), NEW_ID, "", id="Kubernetes"),
-        pytest.param(kubernetes("a", prefix="/eu/k8s"), restored, NEW_ID, "", id="another prefix"),
-        pytest.param(None, rewritten, None, "", id="nothing to compare under its id"),
-        pytest.param(None, lambda _: EtcdDatabase(), None, "", id="empty under its id"),
-        pytest.param(None, lambda _: EtcdDatabase(), NEW_ID, "is empty", id="began anew"),
-        pytest.param(None, rewritten, NEW_ID, "no data to compare", id="nothing to compare"),
-        pytest.param(None, other, NEW_ID, "data does not match snapshot", id="another cluster"),
-        pytest.param(None, other, None, "data does not match snapshot", id="another cluster with the same id"),
-        pytest.param(
-            kubernetes("a"),
-            lambda _: kubernetes("b"),
-            None,
-            "data does not match snapshot",
-            id="another Kubernetes, same id",
-        ),
-        pytest.param(kubernetes("a"), other, None, "data does not match snapshot", id="no Kubernetes any more"),
-        pytest.param(kubernetes("a"), lambda _: kubernetes(""), None, "", id="namespaces encrypted since"),
+        pytest.param(ORIGINAL, restored(ORIGINAL), id="restored manually"),
+        pytest.param(kubernetes("a"), kubernetes("a", keys=7), id="same kube-system UID"),
+        pytest.param(CUSTOM_PREFIX, restored(CUSTOM_PREFIX), id="custom Kubernetes prefix"),
     ],
 )
-def test_cluster_is_known_by_its_content(
-    world: FakeEnvironment, before: EtcdDatabase | None, change: Change, cluster_id: int | None, why_not: str
+def test_recognizes_the_data_under_a_new_cluster_id_and_warns_once(
+    env: FakeEnvironment, before: EtcdDatabase, after: EtcdDatabase
 ) -> None:
-    """The same one goes on by itself, and says so once; of another one nothing is kept, and a person can decide otherwise."""
-    world.share(before or world.database)
-    world.take()
-    kept = world.store.keys
-    world.store.calls.clear()
-    world.share(change(world.database))
-    world.cluster.cluster_id = cluster_id or world.cluster.cluster_id
+    env.share(before)
+    env.take()
+    env.share(after)
+    env.cluster.cluster_id = NEW_ID
 
-    if why_not:
-        with pytest.raises(ForeignCluster, match=why_not) as refused:
-            world.take()
-        assert world.store.keys == kept
-        is_uploaded = {"put", "commit"} & {operation for operation, _ in world.store.calls}
-        assert not (cluster_id and is_uploaded), "a bucket may keep for years what is put into it"
-        assert "--accept-new-cluster-id" in refused.value.next_step
-    outcome = world.take(accept_new_cluster_id=bool(why_not))
-    again = world.take()
+    outcome = env.take()
 
-    marker = ClusterMarker.model_validate(json.loads(world.store.body(world.layout.marker)))
-    assert marker.etcd_cluster_ids[-1] == f"{world.cluster.cluster_id:x}"
-    told = [event.fields["same_as"] for event in world.events.of("prefix.claimed")][1:]
-    assert bool(told and told[0]) == bool(cluster_id and not why_not)
-    assert bool(outcome.warnings) == bool(cluster_id and not why_not)
-    assert not again.warnings
+    assert outcome.warnings
+    assert_owns_prefix(env)
+    assert was_recognized_under_new_id(env)
 
 
-def test_older_moment_goes_on_under_its_revisions(world: FakeEnvironment) -> None:
-    """k3s restores without raising them: what the newest snapshot has there is another history."""
-    then = deepcopy(world.database)
-    world.take()
-    for number in range(1000):
-        world.database.put(b"/registry/events/%d" % number, b"first history")
-    world.share(world.database)
-    world.take()
-    for number in range(1000):
-        then.put(b"/registry/leases/%d" % number, b"second history")
-    world.share(then)
-
-    world.take()
-
-    assert len(world.catalog.snapshots) == 3
-
-
-@pytest.mark.parametrize("can_open", [True, False])
-@pytest.mark.parametrize("change", [restored, other])
-def test_snapshot_of_an_earlier_release_is_opened_where_that_is_possible(
-    world: FakeEnvironment, can_open: bool, change: Change
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(ORIGINAL, rewritten(ORIGINAL), id="all keys overwritten"),
+        pytest.param(ORIGINAL, EtcdDatabase(), id="empty"),
+        pytest.param(kubernetes("a"), kubernetes(""), id="namespaces are now encrypted"),
+    ],
+)
+def test_accepts_the_same_cluster_id_if_the_data_cannot_be_compared(
+    env: FakeEnvironment, before: EtcdDatabase, after: EtcdDatabase
 ) -> None:
-    """Its manifest has nothing noted down. Where it cannot be opened, a person brings the key, or decides."""
-    taken = world.take().snapshot.manifest
-    key = world.layout.manifest(taken.snapshot_id)
-    world.store.plant(key, canonical_json(taken.replace(expects=None)))
-    world.share(change(world.database))
-    world.cluster.cluster_id = NEW_ID
-    if can_open:
-        world.decoder = FakeDecoder(identities=(ALICE,))
+    env.share(before)
+    env.take()
+    env.share(after)
 
-    if can_open and change is restored:
-        assert world.take().snapshot.content is not None
-    else:
-        with pytest.raises(ForeignCluster) as refused:
-            world.take()
-        assert ("--identity" in refused.value.next_step) is not can_open
+    outcome = env.take()
+
+    assert not outcome.warnings
+    assert_owns_prefix(env)
+    assert not was_recognized_under_new_id(env)
 
 
-def test_manifest_tells_no_key_and_confirms_no_guess(world: FakeEnvironment) -> None:
-    """Manifests are not encrypted: of a record there is one byte of a digest."""
-    world.database.put(b"/app/password", b"hunter2")
-    world.share(world.database)
+@pytest.mark.parametrize(
+    ("before", "after", "has_new_id", "reason"),
+    [
+        pytest.param(ORIGINAL, EtcdDatabase(), True, "is empty", id="new ID, empty"),
+        pytest.param(ORIGINAL, rewritten(ORIGINAL), True, "no data to compare", id="new ID, all keys overwritten"),
+        pytest.param(ORIGINAL, UNRELATED, True, MISMATCH, id="new ID, unrelated data"),
+        pytest.param(ORIGINAL, UNRELATED, False, MISMATCH, id="same ID, unrelated data"),
+        pytest.param(kubernetes("a"), kubernetes("b"), False, MISMATCH, id="same ID, different kube-system UID"),
+        pytest.param(kubernetes("a"), UNRELATED, False, MISMATCH, id="same ID, no longer Kubernetes"),
+    ],
+)
+def test_rejects_a_different_cluster_until_the_user_accepts_it(
+    env: FakeEnvironment, before: EtcdDatabase, after: EtcdDatabase, has_new_id: bool, reason: str
+) -> None:
+    env.share(before)
+    env.take()
+    keys_before = env.store.keys
+    env.store.calls.clear()
+    env.share(after)
+    if has_new_id:
+        env.cluster.cluster_id = NEW_ID
 
-    manifest = world.take().snapshot.manifest
+    with pytest.raises(ForeignCluster, match=reason) as raised:
+        env.take()
+
+    assert "--accept-new-cluster-id" in raised.value.next_step
+    assert env.store.keys == keys_before
+    if has_new_id:
+        # Deleting the upload is not enough, because a bucket may retain it for years.
+        assert not {"put", "commit"} & {operation for operation, _ in env.store.calls}
+
+    outcome = env.take(accept_new_cluster_id=True)
+
+    assert not outcome.warnings
+    assert_owns_prefix(env)
+    assert not was_recognized_under_new_id(env)
+
+
+def test_accepts_a_cluster_that_was_restored_without_a_revision_bump(env: FakeEnvironment) -> None:
+    """k3s restores like this, so the newest snapshot has different data at the same revisions."""
+    earlier_state = deepcopy(env.database)
+    env.take()
+    for number in range(1000):
+        env.database.put(b"/registry/events/%d" % number, b"first history")
+    env.share(env.database)
+    env.take()
+    for number in range(1000):
+        earlier_state.put(b"/registry/leases/%d" % number, b"second history")
+    env.share(earlier_state)
+
+    env.take()
+
+    assert len(env.catalog.snapshots) == 3
+
+
+def take_snapshot_without_fingerprint(env: FakeEnvironment) -> None:
+    """Store a snapshot as an earlier release did. It can only be compared with a cluster by decrypting it."""
+    manifest = env.take().snapshot.manifest
+    env.store.plant(env.layout.manifest(manifest.snapshot_id), canonical_json(manifest.replace(expects=None)))
+
+
+def test_decrypts_an_old_snapshot_to_recognize_a_restored_cluster(env: FakeEnvironment) -> None:
+    take_snapshot_without_fingerprint(env)
+    env.share(restored(env.database))
+    env.cluster.cluster_id = NEW_ID
+    env.decoder = FakeDecoder(identities=(ALICE,))
+
+    assert env.take().snapshot.content is not None
+
+
+def test_decrypts_an_old_snapshot_to_reject_an_unrelated_cluster(env: FakeEnvironment) -> None:
+    take_snapshot_without_fingerprint(env)
+    env.share(UNRELATED)
+    env.cluster.cluster_id = NEW_ID
+    env.decoder = FakeDecoder(identities=(ALICE,))
+
+    with pytest.raises(ForeignCluster) as raised:
+        env.take()
+
+    assert "--identity" not in raised.value.next_step
+
+
+@pytest.mark.parametrize("database", [restored(ORIGINAL), UNRELATED], ids=["restored", "unrelated"])
+def test_suggests_an_identity_if_an_old_snapshot_cannot_be_decrypted(
+    env: FakeEnvironment, database: EtcdDatabase
+) -> None:
+    take_snapshot_without_fingerprint(env)
+    env.share(database)
+    env.cluster.cluster_id = NEW_ID
+
+    with pytest.raises(ForeignCluster) as raised:
+        env.take()
+
+    assert "--identity" in raised.value.next_step
+
+
+def test_fingerprint_reveals_no_keys_or_values(env: FakeEnvironment) -> None:
+    """Manifests are unencrypted, so they contain one digest byte per record, which is too little to confirm a guess."""
+    env.database.put(b"/app/password", b"hunter2")
+    env.share(env.database)
+
+    manifest = env.take().snapshot.manifest
 
     content = manifest.expects.content
     assert 16 <= len(content.records) <= 32
-    assert {len(noted.split(":")[1]) for noted in content.records} == {2}
+    assert {len(record.split(":")[1]) for record in content.records} == {2}
     assert "pod" not in canonical_json(content).decode()
     assert Manifest.model_validate(json.loads(canonical_json(manifest))) == manifest
 
 
-def test_first_snapshot_claims_the_prefix_and_the_first_one_with_a_key_signs_the_claim(world: FakeEnvironment) -> None:
-    """An event says so, and the save after that finds nothing to do."""
-    world.take()
-    marker = ClusterMarker.model_validate(json.loads(world.store.body(world.layout.marker)))
-    trust_owner(world)
+def test_marker_is_created_once_and_signed_once_a_key_is_available(env: FakeEnvironment) -> None:
+    env.take()
+    marker = ClusterMarker.model_validate(json.loads(env.store.body(env.layout.marker)))
+    trust_owner(env)
 
     for _ in range(2):
-        world.take()
+        env.take()
 
-    signed = SignedRecord.of(world.store.body(world.layout.marker))
-    assert marker.etcd_cluster_ids == (format_etcd_id(world.cluster.cluster_id),)
-    assert (
-        world.store.signatures.verify(signed, record_path=world.layout.signing_path(world.layout.marker)).signer
-        == "owner"
-    )
-    assert [event.fields["change"] for event in world.events.of("prefix.claimed")] == ["created", "signed"]
+    signed = SignedRecord.of(env.store.body(env.layout.marker))
+    assert marker.etcd_cluster_ids == (format_etcd_id(env.cluster.cluster_id),)
+    assert env.store.signatures.verify(signed, record_path=env.layout.signing_path(env.layout.marker)).signer == "owner"
+    assert [event.fields["change"] for event in env.events.of("prefix.claimed")] == ["created", "signed"]
 
 
-def trust_owner(world: FakeEnvironment, *, has_key: bool = True) -> None:
-    owner = Person(world.directory, "owner")
-    world.store.signatures = signatures_of(world.directory, signing=owner if has_key else None, trusting=[owner])
+def trust_owner(env: FakeEnvironment, *, has_key: bool = True) -> None:
+    owner = Person(env.directory, "owner")
+    env.store.signatures = signatures_of(env.directory, signing=owner if has_key else None, trusting=[owner])
 
 
-def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: FakeEnvironment) -> None:
-    """It might be another cluster's in earnest; the error says that nobody vouches for it, and the way on signs it."""
-    trust_owner(world)
-    forged = ClusterMarker(
-        cluster="prod", etcd_cluster_ids=("1234",), created_at=world.clock.now(), created_by="mallory"
-    )
-    world.store.plant(world.layout.marker, canonical_json(forged))
+def test_unsigned_foreign_marker_blocks_snapshots_until_the_user_overrides_it(env: FakeEnvironment) -> None:
+    """The marker may really belong to another cluster, so it cannot be ignored."""
+    trust_owner(env)
+    forged = ClusterMarker(cluster="prod", etcd_cluster_ids=("1234",), created_at=env.clock.now(), created_by="mallory")
+    env.store.plant(env.layout.marker, canonical_json(forged))
 
-    with pytest.raises(ForeignCluster) as refused:
-        world.take()
-    world.take(accept_new_cluster_id=True)
+    with pytest.raises(ForeignCluster) as raised:
+        env.take()
+    env.take(accept_new_cluster_id=True)
 
-    assert "has no trusted signature" in refused.value.next_step
-    assert SignedRecord.of(world.store.body(world.layout.marker)).signature
+    assert "has no trusted signature" in raised.value.next_step
+    assert SignedRecord.of(env.store.body(env.layout.marker)).signature
 
 
-def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: FakeEnvironment) -> None:
-    """Saved by hand before an upgrade, it looks proven, and no recovery would take it."""
-    trust_owner(world, has_key=False)
+def test_warns_about_an_unsigned_snapshot_if_signatures_are_required(env: FakeEnvironment) -> None:
+    """A manual snapshot before an upgrade would otherwise appear usable, although a recovery would skip it."""
+    trust_owner(env, has_key=False)
 
-    unsigned = world.take()
+    unsigned = env.take()
 
     [warning] = unsigned.warnings
     assert unsigned.snapshot.signature.status is SignatureStatus.UNSIGNED
     assert warning.endswith(f"snapshot sign --cluster prod {unsigned.snapshot.id}")
 
 
-def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: FakeEnvironment) -> None:
-    """That it may vanish unseen is an event."""
-    trust_owner(world)
-    world.store.fail_key("newest.json", StoreDenied("not allowed"))
+def test_keeps_the_snapshot_if_newest_json_cannot_be_written(env: FakeEnvironment) -> None:
+    """An event is logged, because a deletion of this snapshot could go undetected."""
+    trust_owner(env)
+    env.store.fail_key("newest.json", StoreDenied("not allowed"))
 
-    outcome = world.take()
+    outcome = env.take()
 
-    assert world.catalog.snapshots[0].id == outcome.snapshot.id
-    assert world.events.of("snapshot.not_named")[0].fields["error_code"] == "store.denied"
+    assert env.catalog.snapshots[0].id == outcome.snapshot.id
+    assert env.events.of("snapshot.not_named")[0].fields["error_code"] == "store.denied"
 
 
-def test_old_cluster_after_a_recovery_is_warned_about(world: FakeEnvironment) -> None:
-    """A straggler of the cluster before the recovery may still be running."""
-    world.take()
-    old = world.cluster.cluster_id
-    world.cluster.cluster_id = 0x1234
-    world.take(accept_new_cluster_id=True)
-    world.cluster.cluster_id = old
+def test_warns_about_a_cluster_id_from_before_a_recovery(env: FakeEnvironment) -> None:
+    """A member of the old cluster may still be running."""
+    env.take()
+    old = env.cluster.cluster_id
+    env.cluster.cluster_id = 0x1234
+    env.take(accept_new_cluster_id=True)
+    env.cluster.cluster_id = old
 
-    outcome = world.take()
+    outcome = env.take()
 
     assert any("recovery" in warning for warning in outcome.warnings)
 
 
-def test_order_and_then_the_marker_decide_between_endpoints_of_two_clusters(world: FakeEnvironment) -> None:
-    """A recovery knows which one it works on, also where the other has the majority; that is left out with a reason."""
-    bend(world, "cluster.m1.cluster_id=0x9999; cluster.m2.cluster_id=0x9999")
+def test_requested_id_and_then_the_marker_select_one_of_two_clusters(env: FakeEnvironment) -> None:
+    """A recovery specifies its cluster ID, which applies even if most endpoints belong to the other cluster."""
+    env.cluster["m1"].cluster_id = 0x9999
+    env.cluster["m2"].cluster_id = 0x9999
 
-    named, later = world.take(cluster_id=world.cluster.cluster_id), world.take()
+    explicit = env.take(cluster_id=env.cluster.cluster_id)
+    later = env.take()
 
-    assert named.source.observed.label == later.source.observed.label == "m3"
-    assert any("9999" in refused.reason for refused in later.choice.rejected)
+    assert explicit.source.observed.label == later.source.observed.label == "m3"
+    assert any("9999" in rejection.reason for rejection in later.choice.rejected)
 
 
-def test_a_damaged_marker_says_how_to_mend_it(world: FakeEnvironment) -> None:
-    """Nothing is saved below a prefix of unknown ownership, and the way out is one deletion."""
-    world.store.plant(world.layout.marker, b"x")
+def test_invalid_marker_blocks_snapshots_until_it_is_deleted(env: FakeEnvironment) -> None:
+    env.store.plant(env.layout.marker, b"x")
 
     with pytest.raises(ManifestInvalid) as caught:
-        world.take()
-    world.store.delete(world.layout.marker)
+        env.take()
+    env.store.delete(env.layout.marker)
 
     assert f"aws s3 rm {caught.value.subject}" in caught.value.next_step
-    assert world.take().snapshot.is_verified
+    assert env.take().snapshot.is_verified

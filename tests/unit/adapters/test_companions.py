@@ -1,4 +1,4 @@
-"""Companions from this machine and from nodes: what is there comes along, and what cannot be read is told."""
+"""Collecting companion files from the local machine and from nodes, and reporting the files that cannot be read."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.files import CompanionSource, GatheredFiles
 from etcd_dr.workflows.companions import find_missing_companions
+from fakes.catalog import companions_facts
 from fakes.control_plane import FakeControlPlane
-from fakes.shorthand import companions
 
 
 @pytest.fixture
@@ -32,45 +32,57 @@ def gather(source: CompanionSource, **limits: int) -> GatheredFiles:
     return source.gather(limits=CompanionLimits(**limits), cancellation=CancellationSwitch())
 
 
-ALL, GONE = "ca.crt ca.key etcd/ca.key", "No such file or directory"
-# Paths below pki, limits, the files that are taken, and words of the reason of each that is not.
-LOCAL = [
-    pytest.param(". ca.key", {}, ALL, {}, id="a directory with all below it, each once"),
-    pytest.param("*.key", {}, "ca.key", {}, id="a pattern"),
-    pytest.param("**/*.key", {}, "ca.key etcd/ca.key", {}, id="a pattern across directories"),
-    pytest.param("gone *.no ca.crt", {}, "ca.crt", {"gone": GONE, "*.no": "no files match"}, id="what is not there"),
-    pytest.param("../link ../dead", {}, "link", {"dead": GONE}, id="kubelet's certificates are links"),
-    pytest.param("../pipe", {}, "", {"pipe": "not a regular file"}, id="a pipe does not hold us up"),
-    pytest.param(
-        "../large ca.crt", {"total_bytes": 50}, "ca.crt", {"large": "50 bytes"}, id="a wrong path takes no disk along"
-    ),
-    pytest.param(
-        ".", {"files": 2}, "ca.crt ca.key", {"etcd/ca.key": "too many companion files (limit: 2)"}, id="too many files"
-    ),
-]
+NOT_FOUND = "No such file or directory"
 
 
-@pytest.mark.parametrize(("paths", "limits", "taken", "missing"), LOCAL)
-def test_local_files(pki: Path, paths: str, limits: dict[str, int], taken: str, missing: dict[str, str]) -> None:
+@pytest.mark.parametrize(
+    ("paths", "limits", "collected", "missing"),
+    [
+        pytest.param([".", "ca.key"], {}, ["ca.crt", "ca.key", "etcd/ca.key"], {}, id="recursive without duplicates"),
+        pytest.param(["*.key"], {}, ["ca.key"], {}, id="glob"),
+        pytest.param(["**/*.key"], {}, ["ca.key", "etcd/ca.key"], {}, id="recursive glob"),
+        pytest.param(
+            ["gone", "*.no", "ca.crt"],
+            {},
+            ["ca.crt"],
+            {"gone": NOT_FOUND, "*.no": "no files match"},
+            id="missing files",
+        ),
+        pytest.param(["../link", "../dead"], {}, ["link"], {"dead": NOT_FOUND}, id="symlinks, as used by the kubelet"),
+        pytest.param(["../pipe"], {}, [], {"pipe": "not a regular file"}, id="a pipe does not block"),
+        pytest.param(["../large", "ca.crt"], {"total_bytes": 50}, ["ca.crt"], {"large": "50 bytes"}, id="size limit"),
+        pytest.param(
+            ["."],
+            {"files": 2},
+            ["ca.crt", "ca.key"],
+            {"etcd/ca.key": "too many companion files (limit: 2)"},
+            id="file count limit",
+        ),
+    ],
+)
+def test_collects_local_files(
+    pki: Path, paths: list[str], limits: dict[str, int], collected: list[str], missing: dict[str, str]
+) -> None:
     (pki.parent / "link").symlink_to(pki / "ca.key")
     (pki.parent / "dead").symlink_to(pki / "gone")
     (pki.parent / "large").write_bytes(bytes(100))
     os.mkfifo(pki.parent / "pipe")
 
-    found = gather(LocalCompanionSource([os.path.normpath(pki / path) for path in paths.split()]), **limits)
+    gathered = gather(LocalCompanionSource([os.path.normpath(pki / path) for path in paths]), **limits)
 
-    def short(name: str) -> str:
+    def relative_name(name: str) -> str:
         return name.removeprefix(f"local{pki.parent}/").removeprefix("pki/")
 
-    assert [short(file.name) for file in found.files] == taken.split()
-    assert {(each.mode, each.body) for each in found.files if short(each.name) in ("ca.key", "link")} <= {
-        (0o600, b"secret")
-    }
-    assert [short(each.name) for each in found.missing] == list(missing)
-    assert all(missing[short(each.name)] in each.reason for each in found.missing)
+    assert [relative_name(file.name) for file in gathered.files] == collected
+    for file in gathered.files:
+        if relative_name(file.name) in ("ca.key", "link"):
+            assert file.mode == 0o600
+            assert file.body == b"secret"
+    assert [relative_name(file.name) for file in gathered.missing] == list(missing)
+    assert all(missing[relative_name(file.name)] in file.reason for file in gathered.missing)
 
 
-def test_gathering_can_be_stopped(pki: Path) -> None:
+def test_gathering_can_be_canceled(pki: Path) -> None:
     switch = CancellationSwitch()
     switch.cancel("SIGTERM")
 
@@ -78,43 +90,52 @@ def test_gathering_can_be_stopped(pki: Path) -> None:
         LocalCompanionSource([str(pki)]).gather(limits=CompanionLimits(), cancellation=switch)
 
 
-KEY, ENC = "/etc/kubernetes/pki/ca.key", "/etc/kubernetes/enc.yaml"
+CA_KEY = "/etc/kubernetes/pki/ca.key"
+ENCRYPTION_CONFIG = "/etc/kubernetes/enc.yaml"
 
 
 def plane_with_files() -> FakeControlPlane:
     plane = FakeControlPlane.of("cp1", "cp2")
     for node in plane.nodes:
-        node.put_file(KEY, b"secret of " + node.name.encode(), mode=0o600, deadline=1.0)
-    plane.node("cp1").put_file(ENC, b"encryption", mode=0o600, deadline=1.0)
+        node.put_file(CA_KEY, b"secret of " + node.name.encode(), mode=0o600, deadline=1.0)
+    plane.node("cp1").put_file(ENCRYPTION_CONFIG, b"encryption", mode=0o600, deadline=1.0)
     return plane
 
 
-def test_each_nodes_files_carry_its_name_and_one_that_cannot_be_reached_is_told() -> None:
-    """What kubeadm may have made counts only where it is; what was named and is not there is missing."""
+def test_prefixes_files_with_the_node_name_and_reports_inaccessible_nodes() -> None:
+    """A required file that does not exist is reported as missing. An optional file is not."""
     plane = plane_with_files()
-    source = NodeCompanionSource(lambda: plane, paths=[ENC], optional=[KEY, "/etc/kubernetes/super-admin.conf"])
+    source = NodeCompanionSource(
+        lambda: plane, paths=[ENCRYPTION_CONFIG], optional=[CA_KEY, "/etc/kubernetes/super-admin.conf"]
+    )
 
-    found = gather(source)
+    gathered = gather(source)
     plane.node("cp1").deny()
-    without = gather(source)
+    after_denial = gather(source)
 
-    bodies = {f"cp1{ENC}": b"encryption", f"cp1{KEY}": b"secret of cp1", f"cp2{KEY}": b"secret of cp2"}
-    assert {file.name: file.body for file in found.files} == bodies
-    assert [(each.name, each.reason) for each in found.missing] == [(f"cp2{ENC}", "the file does not exist")]
-    assert [file.name for file in without.files] == [f"cp2{KEY}"]
-    assert f"cp1{ENC}" in {each.name for each in without.missing}
+    bodies = {
+        f"cp1{ENCRYPTION_CONFIG}": b"encryption",
+        f"cp1{CA_KEY}": b"secret of cp1",
+        f"cp2{CA_KEY}": b"secret of cp2",
+    }
+    assert {file.name: file.body for file in gathered.files} == bodies
+    assert [(file.name, file.reason) for file in gathered.missing] == [
+        (f"cp2{ENCRYPTION_CONFIG}", "the file does not exist")
+    ]
+    assert [file.name for file in after_denial.files] == [f"cp2{CA_KEY}"]
+    assert f"cp1{ENCRYPTION_CONFIG}" in {file.name for file in after_denial.missing}
 
 
-def test_node_lacks_what_it_lost() -> None:
-    """A new machine under the old name has none of its files; one that is denied lacks nothing that is known."""
-    facts = companions(f"cp1{ENC}", f"cp1{KEY}", f"cp2{KEY}")
+def test_finds_the_files_that_a_replaced_node_is_missing() -> None:
+    """A node that denies access is omitted, because its files cannot be checked."""
+    facts = companions_facts(f"cp1{ENCRYPTION_CONFIG}", f"cp1{CA_KEY}", f"cp2{CA_KEY}")
     fresh = FakeControlPlane.of("cp1", "cp2")
-    fresh.node("cp1").put_file(KEY, b"another", mode=0o600, deadline=1.0)
+    fresh.node("cp1").put_file(CA_KEY, b"another", mode=0o600, deadline=1.0)
 
-    lacking = find_missing_companions(fresh, facts, deadline=1.0)
+    missing = find_missing_companions(fresh, facts, deadline=1.0)
     fresh.node("cp2").deny()
     denied = find_missing_companions(fresh, facts, deadline=1.0)
 
-    assert lacking == {"cp1": (ENC,), "cp2": (KEY,)}
-    assert denied == {"cp1": (ENC,)}
+    assert missing == {"cp1": (ENCRYPTION_CONFIG,), "cp2": (CA_KEY,)}
+    assert denied == {"cp1": (ENCRYPTION_CONFIG,)}
     assert find_missing_companions(fresh, None, deadline=1.0) == {}

@@ -1,12 +1,9 @@
-"""Which snapshots are shown as objects of Kubernetes, and what is written for that."""
+"""Planning the EtcdSnapshot resources ("records") that mirror the newest snapshots in the store."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any
-
-import pytest
 
 from etcd_dr.domain.operator.requests import (
     UID_LABEL,
@@ -18,54 +15,100 @@ from etcd_dr.domain.operator.requests import (
     plan_records,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalog import catalog_of
+from fakes.catalog import (
+    catalog_of,
+    hourly_snapshots,
+    snapshot,
+    with_manifest,
+)
 from fakes.clock import MORNING
-from fakes.shorthand import changed, written
 
-OLD, MIDDLE, NEW, DAMAGED, GONE = written("20T01..20T03 20T03,damaged 19")
-ASKING = RequestResource(RequestKind.SNAPSHOT, "prod", "now", uid="asking", version="1", created_at=MORNING)
-ASKED_FOR, FOUND_DAMAGED = (changed(each, labels={UID_LABEL: ASKING.uid}) for each in (NEW, DAMAGED))
+OLD, MIDDLE, NEW = hourly_snapshots("2026-08-20 01:00", "2026-08-20 03:00")
+NEW_DAMAGED = snapshot(NEW.taken_at, state="damaged")
+DELETED = snapshot("2026-08-19")
 
-
-def record_of(shown: Snapshot, **other: Any) -> RequestResource:
-    answered = replace(ASKING, phase=RequestPhase.COMPLETED, result=build_snapshot_result(shown, store="main"))
-    return replace(answered, **{"name": f"prod-{shown.id}", "uid": f"uid-{shown.id}", "is_record": True} | other)
+REQUEST = RequestResource(RequestKind.SNAPSHOT, "prod", "now", uid="request", version="1", created_at=MORNING)
+REQUESTED = with_manifest(NEW, labels={UID_LABEL: REQUEST.uid})
+NOW = MORNING + timedelta(minutes=10)
 
 
-SHOWN = [record_of(NEW), record_of(MIDDLE)]
-DONE, TWIN = record_of(NEW, uid=ASKING.uid, is_record=False), record_of(NEW, uid="twin")
-# A record is written in two calls; whoever died between them leaves a shell.
-FRESH = record_of(OLD, result=None, created_at=MORNING + timedelta(minutes=9, seconds=50))
-STALE = record_of(OLD, result=None, uid="stale")
-SURPLUS = (record_of(OLD), record_of(GONE))
-
-# The objects that are there, the newest of three snapshots of which two are to be shown, and what changes.
-SITUATIONS = [
-    pytest.param([], NEW, {"to_put": (NEW, MIDDLE)}, id="the newest come first and the rest not at all"),
-    pytest.param(SHOWN, NEW, {}, id="what is right already is left alone"),
-    pytest.param([*SHOWN, *SURPLUS], NEW, {"to_delete": SURPLUS}, id="what fell out of the limit or the store goes"),
-    pytest.param(SHOWN, DAMAGED, {"to_put": (DAMAGED,)}, id="one that turned out damaged is shown so"),
-    pytest.param([ASKING, SHOWN[1]], ASKED_FOR, {}, id="a request shows its snapshot, also before its answer"),
-    pytest.param([SHOWN[1]], ASKED_FOR, {"to_put": (ASKED_FOR,)}, id="when the request has gone, the record comes"),
-    pytest.param([DONE, SHOWN[1]], ASKED_FOR, {}, id="an answer that is right stays"),
-    pytest.param(
-        [DONE, SHOWN[1]], FOUND_DAMAGED, {"to_refresh": ((DONE, FOUND_DAMAGED),)}, id="an answer hides no damage"
-    ),
-    pytest.param([*SHOWN, record_of(GONE, cluster="edge")], NEW, {}, id="records of other clusters are not touched"),
-    pytest.param([TWIN, *SHOWN], NEW, {"to_delete": (TWIN,)}, id="a twin goes"),
-    pytest.param([*SHOWN, FRESH, STALE], NEW, {"to_delete": (STALE,)}, id="a shell goes after a moment"),
-]
+def record_of(stored: Snapshot) -> RequestResource:
+    return replace(
+        REQUEST,
+        name=f"prod-{stored.id}",
+        uid=f"uid-{stored.id}",
+        is_record=True,
+        phase=RequestPhase.COMPLETED,
+        result=build_snapshot_result(stored, store="main"),
+    )
 
 
-def planned(seen: list[RequestResource], newest: Snapshot, *, limit: int = 2) -> RecordChanges:
-    now = MORNING + timedelta(minutes=10)
-    return plan_records(catalog_of(OLD, MIDDLE, newest), seen, store="main", limit=limit, now=now)
+CURRENT_RECORDS = [record_of(NEW), record_of(MIDDLE)]
+COMPLETED_REQUEST = replace(record_of(NEW), uid=REQUEST.uid, is_record=False)
 
 
-@pytest.mark.parametrize(("seen", "newest", "changes"), SITUATIONS)
-def test_records_follow_the_store(seen: list[RequestResource], newest: Snapshot, changes: dict[str, Any]) -> None:
-    assert planned(seen, newest) == RecordChanges(**changes)
+def plan(resources: list[RequestResource], *, newest: Snapshot = NEW, limit: int = 2) -> RecordChanges:
+    """Plan the changes to the existing resources for a store that contains OLD, MIDDLE and `newest`."""
+    return plan_records(catalog_of(OLD, MIDDLE, newest), resources, store="main", limit=limit, now=NOW)
 
 
-def test_limit_of_none_takes_away_what_an_earlier_configuration_showed() -> None:
-    assert planned(SHOWN[:1], NEW, limit=0) == RecordChanges((), (SHOWN[0],))
+def test_creates_records_newest_first_up_to_the_limit() -> None:
+    assert plan([]) == RecordChanges(to_put=(NEW, MIDDLE))
+
+
+def test_leaves_current_records_unchanged() -> None:
+    assert plan(CURRENT_RECORDS) == RecordChanges()
+
+
+def test_deletes_records_above_the_limit_or_without_a_snapshot() -> None:
+    surplus = (record_of(OLD), record_of(DELETED))
+
+    assert plan([*CURRENT_RECORDS, *surplus]) == RecordChanges(to_delete=surplus)
+
+
+def test_updates_the_record_of_a_damaged_snapshot() -> None:
+    assert plan(CURRENT_RECORDS, newest=NEW_DAMAGED) == RecordChanges(to_put=(NEW_DAMAGED,))
+
+
+def test_creates_no_record_for_the_snapshot_of_an_unfinished_request() -> None:
+    assert plan([REQUEST, record_of(MIDDLE)], newest=REQUESTED) == RecordChanges()
+
+
+def test_creates_a_record_after_the_request_is_deleted() -> None:
+    assert plan([record_of(MIDDLE)], newest=REQUESTED) == RecordChanges(to_put=(REQUESTED,))
+
+
+def test_leaves_a_completed_request_unchanged() -> None:
+    assert plan([COMPLETED_REQUEST, record_of(MIDDLE)], newest=REQUESTED) == RecordChanges()
+
+
+def test_refreshes_a_completed_request_whose_snapshot_is_damaged() -> None:
+    damaged = with_manifest(NEW_DAMAGED, labels={UID_LABEL: REQUEST.uid})
+
+    changes = plan([COMPLETED_REQUEST, record_of(MIDDLE)], newest=damaged)
+
+    assert changes == RecordChanges(to_refresh=((COMPLETED_REQUEST, damaged),))
+
+
+def test_ignores_records_of_other_clusters() -> None:
+    foreign = replace(record_of(DELETED), cluster="edge")
+
+    assert plan([*CURRENT_RECORDS, foreign]) == RecordChanges()
+
+
+def test_deletes_a_duplicate_record() -> None:
+    duplicate = replace(record_of(NEW), uid="duplicate")
+
+    assert plan([duplicate, *CURRENT_RECORDS]) == RecordChanges(to_delete=(duplicate,))
+
+
+def test_deletes_a_record_without_a_status_after_a_grace_period() -> None:
+    """Writing a record takes two API calls, and the operator can crash between them."""
+    recent = replace(record_of(OLD), result=None, created_at=NOW - timedelta(seconds=10))
+    stale = replace(record_of(OLD), result=None, uid="stale")
+
+    assert plan([*CURRENT_RECORDS, recent, stale]) == RecordChanges(to_delete=(stale,))
+
+
+def test_limit_of_zero_deletes_existing_records() -> None:
+    assert plan([record_of(NEW)], limit=0) == RecordChanges(to_delete=(record_of(NEW),))

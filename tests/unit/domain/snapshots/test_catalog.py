@@ -1,4 +1,4 @@
-"""What a catalogue says of its snapshots: names, order, the proof that counts, damage, and whose turn it is."""
+"""Catalog rules: names, ordering, the effective verification result, damage, and periodic reverification."""
 
 from __future__ import annotations
 
@@ -13,29 +13,34 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import TIME_LABEL, ClusterMarker, find_misdated, oldest_first
 from etcd_dr.domain.snapshots.schedule import choose_for_reverification
-from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.verification import (
     VerificationLevel,
     VerificationName,
     VerificationResult,
     newest_by_level,
 )
-from fakes.catalog import catalog_of, snapshot, with_proof
-from fakes.shorthand import at, changed, written
+from fakes.catalog import (
+    catalog_of,
+    daily_snapshots,
+    moment,
+    snapshot,
+    with_manifest,
+    with_proof,
+)
 
 FOREIGN_DIGITS = "".join(chr(0x660 + int(digit)) for digit in "20260820")
-"""A date in Arabic-Indic digits, which `\\d` matches as well: two folders would carry one name."""
-PROOF = "stored-20260820T000000Z-0123456789ab.json"
+"""A date in Arabic-Indic digits. If the parser accepted them, two folders could have the same snapshot ID."""
+VERIFICATION_NAME = "stored-20260820T000000Z-0123456789ab.json"
 
 
-def test_names_are_parsed_into_what_they_were_made_of() -> None:
-    snapshot_id, name = (
-        SnapshotId(at("20"), "9f2c41d07b6a"),
-        VerificationName(VerificationLevel.STORED, at("20"), "0123456789ab"),
-    )
+def test_names_round_trip() -> None:
+    snapshot_id = SnapshotId(moment("2026-08-20"), "9f2c41d07b6a")
+    name = VerificationName(VerificationLevel.STORED, moment("2026-08-20"), "0123456789ab")
 
     assert SnapshotId.parse(str(snapshot_id)) == snapshot_id
-    assert (str(name), VerificationName.parse(PROOF)) == (PROOF, name)
+    assert str(name) == VERIFICATION_NAME
+    assert VerificationName.parse(VERIFICATION_NAME) == name
 
 
 @pytest.mark.parametrize(
@@ -49,7 +54,7 @@ def test_names_are_parsed_into_what_they_were_made_of() -> None:
         FOREIGN_DIGITS + "T030000Z-9f2c41d07b6a",
     ],
 )
-def test_other_text_is_no_id(text: str) -> None:
+def test_rejects_an_invalid_snapshot_id(text: str) -> None:
     with pytest.raises(ValueError, match=r"invalid snapshot ID|must be in"):
         SnapshotId.parse(text)
 
@@ -58,59 +63,72 @@ def test_other_text_is_no_id(text: str) -> None:
     "text",
     [
         "",
-        PROOF[:-5],
-        f"proven{PROOF[6:]}",
-        PROOF.replace("ab", "AB"),
-        f"{PROOF}\n",
-        f"../{PROOF}",
-        PROOF.replace("08", "13"),
+        VERIFICATION_NAME[:-5],
+        f"proven{VERIFICATION_NAME[6:]}",
+        VERIFICATION_NAME.replace("ab", "AB"),
+        f"{VERIFICATION_NAME}\n",
+        f"../{VERIFICATION_NAME}",
+        VERIFICATION_NAME.replace("08", "13"),
     ],
 )
-def test_other_text_names_no_proof(text: str) -> None:
+def test_rejects_an_invalid_verification_name(text: str) -> None:
     with pytest.raises(ValueError, match=r"verification result|time data|month"):
         VerificationName.parse(text)
 
 
+PASSED = VerificationResult.PASSED
+FAILED = VerificationResult.FAILED
+
+
 @pytest.mark.parametrize(
-    ("first", "second", "when", "counts"),
+    ("first", "second", "hours_later", "expected"),
     [
-        pytest.param("passed", "failed", "20T01", "failed", id="a copy that rotted is good no more"),
-        pytest.param("failed", "passed", "20T01", "passed", id="a copy that was repaired is good again"),
-        pytest.param("passed", "inconclusive", "21", "passed", id="an inconclusive answer hides no conclusive one"),
-        pytest.param("passed", "failed", "20", "failed", id="of two at one moment the failed one counts"),
+        pytest.param(PASSED, FAILED, 1, FAILED, id="later failure wins"),
+        pytest.param(FAILED, PASSED, 1, PASSED, id="later success wins"),
+        pytest.param(PASSED, VerificationResult.INCONCLUSIVE, 24, PASSED, id="inconclusive result is ignored"),
+        pytest.param(PASSED, FAILED, 0, FAILED, id="failure wins a tie"),
     ],
 )
-def test_proof_that_counts_in_whichever_order_they_are_listed(first: str, second: str, when: str, counts: str) -> None:
-    [one] = snapshot(at("20"), state="stored").verifications
-    proofs = (
-        one.replace(result=VerificationResult(first)),
-        one.replace(result=VerificationResult(second), at=at(when)),
-    )
+def test_effective_result_does_not_depend_on_the_listing_order(
+    first: VerificationResult, second: VerificationResult, hours_later: int, expected: VerificationResult
+) -> None:
+    [template] = snapshot("2026-08-20", state="stored").verifications
+    earlier = template.replace(result=first)
+    later = template.replace(result=second, at=template.at + timedelta(hours=hours_later))
 
-    assert {newest_by_level(each)[VerificationLevel.STORED].result for each in (proofs, proofs[::-1])} == {counts}
+    assert newest_by_level((earlier, later))[VerificationLevel.STORED].result is expected
+    assert newest_by_level((later, earlier))[VerificationLevel.STORED].result is expected
 
 
-def test_failed_proofs_and_lost_data_are_damage_and_an_open_question_is_not() -> None:
-    damaged, open_question, lost, cut = written("17,damaged 18,inconclusive 19,lost 20,cut")
+def test_failed_verification_and_lost_data_are_damage_but_inconclusive_is_not() -> None:
+    damaged = snapshot("2026-08-17", state="damaged")
+    inconclusive = snapshot("2026-08-18", state="inconclusive")
+    lost = replace(snapshot("2026-08-19"), data=DataPresence.MISSING)
+    truncated = replace(snapshot("2026-08-20"), data=DataPresence.SIZE_DIFFERS)
 
     assert damaged.damage.startswith("stored:")
-    assert open_question.damage == ""
+    assert inconclusive.damage == ""
     assert "missing from the store" in lost.damage
-    assert {(each.is_damaged, each.level) for each in (lost, cut)} == {(True, None)}
+    assert lost.is_damaged
+    assert lost.level is None
+    assert truncated.is_damaged
+    assert truncated.level is None
 
 
-def imported(day: str, *, revision: int, origin: str = "file") -> Snapshot:
-    """Return an imported snapshot; `origin` says what told its time."""
-    return changed(snapshot(at(day), revision=revision), labels={TIME_LABEL: origin})
+def imported(taken_at: str, *, revision: int, origin: str = "file") -> Snapshot:
+    """Return an imported snapshot. `origin` is the source of its timestamp."""
+    return with_manifest(snapshot(taken_at, revision=revision), labels={TIME_LABEL: origin})
 
 
-OLD, NEW, LATER = written("18,revision=200 19,revision=900 21,revision=950")
+OLD = snapshot("2026-08-18", revision=200)
+NEW = snapshot("2026-08-19", revision=900)
+LATER = snapshot("2026-08-21", revision=950)
 
 
 @pytest.mark.parametrize("origin", ["file", "present"])
-def test_date_of_a_copy_gives_way_to_a_revision(origin: str) -> None:
-    """It goes before the oldest snapshot that is a newer state."""
-    copy = imported("20", revision=300, origin=origin)
+def test_revision_overrides_an_unreliable_import_time(origin: str) -> None:
+    """The import is sorted before the oldest snapshot that has a higher revision."""
+    copy = imported("2026-08-20", revision=300, origin=origin)
 
     assert find_misdated((LATER, copy, OLD, NEW)) == {copy.manifest.id: NEW}
     assert oldest_first((LATER, copy, OLD, NEW)) == (OLD, copy, NEW, LATER)
@@ -122,12 +140,12 @@ def test_date_of_a_copy_gives_way_to_a_revision(origin: str) -> None:
         imported("2026-08-20", revision=300, origin="name"),
         imported("2026-08-20", revision=300, origin="option"),
         imported("2026-08-20", revision=900),
-        imported("18T12", revision=300),
+        imported("2026-08-18 12:00", revision=300),
     ],
-    ids=["named", "said", "newest-state", "in-place"],
+    ids=["time from the file name", "time from an option", "same revision as its predecessor", "already in order"],
 )
-def test_every_other_time_stands(other: Snapshot) -> None:
-    """A cluster that was built anew has low revisions and right times."""
+def test_keeps_an_explicit_or_plausible_import_time(other: Snapshot) -> None:
+    """A recreated cluster has low revisions although its timestamps are correct."""
     everything = (OLD, NEW, LATER, other)
 
     assert not find_misdated(everything)
@@ -140,78 +158,116 @@ def test_every_other_time_stands(other: Snapshot) -> None:
         unique_by=lambda row: row[0],
     )
 )
-def test_no_misdated_snapshot_is_the_newest(rows: list[tuple[int, int, str]]) -> None:
-    """Nothing is lost or doubled by the order, and what shows a date wrong comes after it."""
-    given_rows = [imported(f"2026-08-{day:02}", revision=revision, origin=origin) for day, revision, origin in rows]
+def test_no_misdated_snapshot_is_the_newest(imports: list[tuple[int, int, str]]) -> None:
+    """Sorting keeps every snapshot, and puts a misdated snapshot before the snapshot that contradicts its date."""
+    snapshots = [imported(f"2026-08-{day:02}", revision=revision, origin=origin) for day, revision, origin in imports]
 
-    ordered = oldest_first(given_rows)
+    ordered = oldest_first(snapshots)
 
-    assert sorted(each.manifest.id for each in ordered) == sorted(each.manifest.id for each in given_rows)
-    places = {each.manifest.id: place for place, each in enumerate(ordered)}
-    assert all(places[copy] < places[other.manifest.id] for copy, other in find_misdated(given_rows).items())
-
-
-def facts_of(store: str, marker: ClusterMarker | None = None) -> SnapshotFacts:
-    catalog = catalog_of(*written(store))
-    return SnapshotFacts(store="s3://bucket", interval=timedelta(hours=1), catalog=catalog, marker=marker)
+    assert sorted(s.manifest.id for s in ordered) == sorted(s.manifest.id for s in snapshots)
+    positions = {s.manifest.id: position for position, s in enumerate(ordered)}
+    assert all(positions[copy] < positions[other.manifest.id] for copy, other in find_misdated(snapshots).items())
 
 
-@pytest.mark.parametrize("newest", ["unproven", "lost"])
-def test_age_is_that_of_what_could_be_restored_today(newest: str) -> None:
-    facts = facts_of(f"19 20,{newest}")
+def facts_of(*snapshots: Snapshot, marker: ClusterMarker | None = None) -> SnapshotFacts:
+    return SnapshotFacts(
+        store="s3://bucket", interval=timedelta(hours=1), catalog=catalog_of(*snapshots), marker=marker
+    )
 
-    assert (facts.newest_verified_taken_at, facts.newest.taken_at) == (at("19"), at("20"))
+
+@pytest.mark.parametrize(
+    "newest",
+    [
+        pytest.param(snapshot("2026-08-20", state="unproven"), id="unverified"),
+        pytest.param(replace(snapshot("2026-08-20"), data=DataPresence.MISSING), id="data missing"),
+    ],
+)
+def test_backup_age_ignores_an_unusable_snapshot(newest: Snapshot) -> None:
+    facts = facts_of(snapshot("2026-08-19"), newest)
+
+    assert facts.newest_verified_taken_at == moment("2026-08-19")
+    assert facts.newest.taken_at == moment("2026-08-20")
 
 
-def test_empty_store_has_nothing_but_its_marker() -> None:
-    """The marker says since when snapshots were due, and for which clusters; hostile ids are left out."""
+def test_facts_of_an_empty_store_come_from_the_marker() -> None:
+    """Invalid cluster IDs in the marker are skipped."""
     ids = ("9e2fa4cf38d7116f", "not hex", "f" * 17)
 
-    facts = facts_of("", ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=at("01"), created_by="test"))
+    marker = ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=moment("2026-08-01"), created_by="test")
+    facts = facts_of(marker=marker)
 
-    assert (facts.newest, facts.newest_verified_taken_at, facts.expected_since) == (None, None, at("01"))
+    assert facts.newest is None
+    assert facts.newest_verified_taken_at is None
+    assert facts.expected_since == moment("2026-08-01")
     assert facts.marker_cluster_ids == (0x9E2FA4CF38D7116F,)
 
 
-def test_highest_revision_of_each_cluster_outlives_newer_snapshots_until_a_person_stands_up_for_one() -> None:
-    """A pin of what was there before says nothing of the kind."""
-    store = "16,revision=900,pinned 17,revision=100 18,revision=999,cluster_id=beef"
-    before, _, other, meant = written(f"{store} 19,revision=120,pinned")
-    facts = facts_of(store)
-    nameless = replace(facts, catalog=catalog_of(*facts.catalog.snapshots, snapshot(at("20"), cluster_id=None)))
+def test_tracks_the_highest_revision_per_cluster_until_a_later_snapshot_is_pinned() -> None:
+    """A pin after a revision regression acknowledges the regression. An earlier pin does not."""
+    highest = snapshot("2026-08-16", revision=900, pinned=True)
+    regressed = snapshot("2026-08-17", revision=100)
+    other_cluster = snapshot("2026-08-18", revision=999, cluster_id="beef")
+    acknowledged = snapshot("2026-08-19", revision=120, pinned=True)
+    unknown_cluster = snapshot("2026-08-20", cluster_id=None)
 
-    assert nameless.highest_revision_snapshots == {"9e2fa4cf38d7116f": before.summary, "beef": other.summary}
-    assert facts_of("16,revision=900,pinned 17,revision=100 19,revision=120,pinned").highest_revision_snapshots == {
-        "9e2fa4cf38d7116f": meant.summary
-    }
+    before_pin = facts_of(highest, regressed, other_cluster, unknown_cluster)
+    after_pin = facts_of(highest, regressed, acknowledged)
 
-
-# Store, when its first snapshot was last read, the share of a day, and which are read on 20 August at 03:17.
-TURNS = [
-    pytest.param("07-21..19", "", 0.1, "07-21..07-23", id="those that nobody looked at for longest"),
-    pytest.param("10..19", "18", 0.2, "11..12", id="the age of the proof counts, not that of the snapshot"),
-    pytest.param("10..19", "20T02", 0.2, "11", id="a second run of a day takes what is left of the share"),
-    pytest.param("01,damaged", "", 1, "", id="what is known to be damaged is not asked again"),
-    pytest.param("11..19 19T03,unproven", "", 0.1, "19T03", id="one that nobody ever read back comes first"),
-    pytest.param("20T02", "", 1, "", id="one that was read back an hour ago is left alone"),
-]
+    assert before_pin.highest_revision_snapshots == {"9e2fa4cf38d7116f": highest.summary, "beef": other_cluster.summary}
+    assert after_pin.highest_revision_snapshots == {"9e2fa4cf38d7116f": acknowledged.summary}
 
 
-@pytest.mark.parametrize(("store", "read_at", "fraction", "chosen"), TURNS)
-def test_which_are_verified_again_today(store: str, read_at: str, fraction: float, chosen: str) -> None:
-    first, *others = written(store)
-    first = with_proof(first, VerificationLevel.STORED, at=at(read_at)) if read_at else first
-
-    found = choose_for_reverification([*reversed(others), first], fraction=fraction, now=at("20T03:17"))
-
-    assert [each.id for each in found] == [each.id for each in written(chosen)]
+NOW = moment("2026-08-20 03:17")
 
 
-def test_with_a_tenth_per_day_each_is_read_within_ten_days() -> None:
-    snapshots, seen = {each.id: each for each in written("07-26..19")}, set()
-    for day in range(20, 30):
-        for chosen in choose_for_reverification(list(snapshots.values()), fraction=0.1, now=at(f"{day}T03:17")):
-            seen.add(chosen.id)
-            snapshots[chosen.id] = with_proof(chosen, VerificationLevel.STORED, at=at(f"{day}T03:17"))
+def due_for_reverification(snapshots: list[Snapshot], *, fraction: float) -> list[Snapshot]:
+    # Reverse the input, so that the tests also check the sorting.
+    return list(choose_for_reverification(snapshots[::-1], fraction=fraction, now=NOW))
 
-    assert seen == set(snapshots)
+
+def test_reverifies_the_least_recently_verified_snapshots() -> None:
+    snapshots = daily_snapshots("2026-07-21", "2026-08-19")
+
+    assert due_for_reverification(snapshots, fraction=0.1) == snapshots[:3]
+
+
+def test_reverification_uses_the_age_of_the_verification_not_of_the_snapshot() -> None:
+    snapshots = daily_snapshots("2026-08-10", "2026-08-19")
+    snapshots[0] = with_proof(snapshots[0], VerificationLevel.STORED, at=moment("2026-08-18"))
+
+    assert due_for_reverification(snapshots, fraction=0.2) == snapshots[1:3]
+
+
+def test_second_run_in_a_day_uses_the_rest_of_the_daily_quota() -> None:
+    snapshots = daily_snapshots("2026-08-10", "2026-08-19")
+    snapshots[0] = with_proof(snapshots[0], VerificationLevel.STORED, at=moment("2026-08-20 02:00"))
+
+    assert due_for_reverification(snapshots, fraction=0.2) == [snapshots[1]]
+
+
+def test_does_not_reverify_a_damaged_snapshot() -> None:
+    assert due_for_reverification([snapshot("2026-08-01", state="damaged")], fraction=1) == []
+
+
+def test_unverified_snapshot_has_priority() -> None:
+    unverified = snapshot("2026-08-19 03:00", state="unproven")
+    snapshots = [*daily_snapshots("2026-08-11", "2026-08-19"), unverified]
+
+    assert due_for_reverification(snapshots, fraction=0.1) == [unverified]
+
+
+def test_does_not_reverify_a_snapshot_after_an_hour() -> None:
+    assert due_for_reverification([snapshot("2026-08-20 02:00")], fraction=1) == []
+
+
+def test_a_tenth_per_day_covers_all_snapshots_in_ten_days() -> None:
+    snapshots = {s.id: s for s in daily_snapshots("2026-07-26", "2026-08-19")}
+    reverified = set()
+
+    for day in range(10):
+        now = NOW + timedelta(days=day)
+        for chosen in choose_for_reverification(list(snapshots.values()), fraction=0.1, now=now):
+            reverified.add(chosen.id)
+            snapshots[chosen.id] = with_proof(chosen, VerificationLevel.STORED, at=now)
+
+    assert reverified == set(snapshots)

@@ -6,8 +6,12 @@ from etcd_dr.domain.recovery.source_choice import choose_snapshot
 from etcd_dr.domain.snapshots.cautions import CautionKind
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.snapshots.selection import AtTime
-from fakes.catalog import catalog_of, moment, snapshot
-from fakes.shorthand import changed
+from fakes.catalog import (
+    catalog_of,
+    moment,
+    snapshot,
+    with_manifest,
+)
 
 GOOD = snapshot("2026-08-20 01:00", revision=9000, entries=12_000, keys=1000)
 EMPTY = snapshot("2026-08-20 02:00", revision=20, entries=30, keys=15)
@@ -19,7 +23,7 @@ def kinds(catalog):
     return {snapshot_id: caution.kind for snapshot_id, caution in catalog.cautions.items()}
 
 
-def test_snapshots_of_an_emptied_cluster_stay_marked_after_the_recovery():
+def test_snapshots_of_an_emptied_cluster_stay_marked_after_the_recovery() -> None:
     expected = dict.fromkeys([str(EMPTY.id), str(STILL_EMPTY.id)], CautionKind.EMPTIED_CLUSTER)
 
     assert kinds(catalog_of(GOOD, EMPTY, STILL_EMPTY)) == expected
@@ -27,14 +31,14 @@ def test_snapshots_of_an_emptied_cluster_stay_marked_after_the_recovery():
     assert kinds(catalog_of(GOOD, RESTORED)) == {}
 
 
-def test_safety_snapshot_of_a_cluster_with_data_is_marked_as_such():
+def test_safety_snapshot_of_a_cluster_with_data_is_marked_as_such() -> None:
     later = snapshot("2026-08-20 02:00", revision=9100, entries=12_100, keys=1000)
-    safety = changed(later, labels={SAFETY_LABEL: "true"})
+    safety = with_manifest(later, labels={SAFETY_LABEL: "true"})
 
     assert kinds(catalog_of(GOOD, safety, RESTORED)) == {str(safety.id): CautionKind.BEFORE_RECOVERY}
 
 
-def test_restore_to_a_time_warns_only_if_the_cluster_was_empty_then():
+def test_restore_to_a_time_warns_only_if_the_cluster_was_empty_then() -> None:
     catalog = catalog_of(GOOD, EMPTY, RESTORED)
 
     def warnings_at(time):
@@ -46,9 +50,9 @@ def test_restore_to_a_time_warns_only_if_the_cluster_was_empty_then():
     assert warnings_at("2026-08-20 01:30") == warnings_at("2026-08-20 04:30") == ()
 
 
-def test_etcdsnapshot_status_includes_the_caution():
+def test_etcdsnapshot_status_includes_the_caution() -> None:
     catalog = catalog_of(GOOD, EMPTY, RESTORED)
 
-    cautions = [build_snapshot_result(each, store="main", catalog=catalog).caution for each in catalog.snapshots]
+    cautions = [build_snapshot_result(s, store="main", catalog=catalog).caution for s in catalog.snapshots]
 
     assert cautions == ["none", "emptied-cluster", "none"]

@@ -1,96 +1,145 @@
-"""What the newest snapshot lacks and older ones have: told once it matters, and silent in ordinary life."""
+"""Regressions between snapshots, such as lost files, members or encryption. Routine changes are not reported."""
 
 from __future__ import annotations
 
-import re
 from datetime import timedelta
-from typing import Any
 
 import pytest
 
-from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.snapshots.manifest import (
-    CompanionEntry,
-    CompanionsFacts,
     MissingCompanion,
     StageFacts,
     TopologyMember,
 )
 from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalog import snapshot
+from fakes.catalog import companions_facts, snapshot, with_manifest
 from fakes.clock import MORNING
 
-DIGEST = Digest.of_sha256(b"0" * 32)
-AGE = (StageFacts(name="age", parameters={"recipients": ("age1alice",)}),)
-PKI = ("cp1/etc/kubernetes/pki/ca.key", "cp1/etc/kubernetes/pki/sa.key")
+CA_KEY = "cp1/etc/kubernetes/pki/ca.key"
+SA_KEY = "cp1/etc/kubernetes/pki/sa.key"
+ENCRYPTED = (StageFacts(name="age", parameters={"recipients": ("age1alice",)}),)
+
+TIMES = [MORNING + timedelta(hours=2 * index) for index in range(4)]
+FIRST, SECOND, THIRD, FOURTH = (snapshot(time) for time in TIMES)
 
 
-def files(*names: str, missing: tuple[str, ...] = ()) -> dict[str, Any]:
-    sizes = {"plain_digest": DIGEST, "plain_size_bytes": 1, "stored_digest": DIGEST, "stored_size_bytes": 1}
-    kept = tuple(CompanionEntry(name=name, size_bytes=1) for name in names)
-    unread = tuple(MissingCompanion(name=name, reason="not there") for name in missing)
-    return {"companions": CompanionsFacts(**sizes, stages=(), files=kept, missing=unread)}
+def with_files(original: Snapshot, *names: str) -> Snapshot:
+    return with_manifest(original, companions=companions_facts(*names))
 
 
-def voters(*counts: int) -> list[dict[str, Any]]:
-    members = [TopologyMember(id=f"{n}", name=f"m{n}", peer_urls=(), client_urls=()) for n in range(max(counts))]
-    return [{"topology": tuple(members[:count])} for count in counts]
+def with_voters(original: Snapshot, count: int) -> Snapshot:
+    members = tuple(TopologyMember(id=f"{n}", name=f"m{n}", peer_urls=(), client_urls=()) for n in range(count))
+    return with_manifest(original, topology=members)
 
 
-def taken(number: int, *, companions: object = None, topology: tuple[object, ...] = (), **more: Any) -> Snapshot:
-    """Return one of snapshots that are two hours apart. `more` are words of `snapshot`, or facts of its database."""
-    words = {name: more.pop(name) for name in ("stages", "cluster_id") if name in more}
-    one = snapshot(more.pop("at", MORNING + timedelta(hours=2 * number)), **words)
-    facts = {"companions": companions, "topology": topology, "database": one.manifest.database.replace(**more)}
-    return one.with_records(manifest=one.manifest.replace(**facts))
+def with_database(original: Snapshot, **fields: object) -> Snapshot:
+    return with_manifest(original, database=original.manifest.database.replace(**fields))
 
 
-ALL, ONE, LOGIN, ENCRYPTED = files(*PKI), files(PKI[0]), {"auth_enabled": True}, {"stages": AGE}
-GROWING = [{"live_keys": 2000}, {"live_keys": 3000}]
-LONG_AGO = [{**ALL, **voters(3)[0], "at": "2026-06-01"}, {**voters(1)[0], "at": "2026-08-01"}]
-# Snapshots, the oldest first; the code that is told, and a pattern for its severity, summary and next step, in which
-# {0} is the id of the oldest.
-CHANGES = [
-    pytest.param(
-        [ALL, ALL, ONE], "companions.fewer", f"^warning .*{PKI[1]}.*\n.*\n.* pin {{1}}", id="a key is no longer kept"
-    ),
-    pytest.param(
-        [files(f"{node}/etc/kubernetes/pki/sa.key") for node in ("cp1", "cp4")], "", "", id="the key of another node"
-    ),
-    pytest.param(
-        [files(f"cp1/kubelet-client-2026-08-{day}.pem") for day in ("01", "20")], "", "", id="a renewed certificate"
-    ),
-    pytest.param([ONE, ALL], "", "", id="more files than before"),
-    pytest.param([ALL, files(PKI[0], missing=PKI[1:])], "", "", id="what could not be read is a reason of its own"),
-    pytest.param(voters(3, 1, 1), "members.fewer", "", id="one member is left"),
-    pytest.param(voters(3, 2, 2), "members.fewer", "", id="two members are left"),
-    pytest.param(voters(5, 3, 3), "", "", id="scaled down"),
-    pytest.param(voters(3, 3, 2), "", "", id="a member is being replaced"),
-    pytest.param(voters(1, 1, 1), "", "", id="always one member"),
-    pytest.param(voters(3, 0, 0), "", "", id="members are not known"),
-    pytest.param([*GROWING, {"live_keys": 40, "cluster_id": "aa"}], "cluster.began_anew", "\n.*{1}", id="set up again"),
-    pytest.param([*GROWING, {"live_keys": 2900, "cluster_id": "aa"}], "", "", id="recovered"),
-    pytest.param([LOGIN, {}], "auth.switched_off", "", id="the login was switched off"),
-    pytest.param([{}, LOGIN], "", "", id="the login was switched on"),
-    pytest.param([{}, ENCRYPTED], "", "", id="encryption was switched on"),
-    pytest.param([{}, ENCRYPTED, {}, ENCRYPTED], "encryption.off", "^.*{2}", id="one in clear among encrypted ones"),
-    pytest.param(
-        [{"alarms": ("NOSPACE:1",)}], "snapshot.alarm", "^info", id="an alarm is still raised after a restore"
-    ),
-    pytest.param([{"alarms": ("CORRUPT:1",)}], "snapshot.alarm", "^warning", id="an alarm for corruption"),
-    pytest.param([{"alarms": ("NOSPACE:1",)}, {}], "", "", id="an alarm that is over"),
-    pytest.param([*LONG_AGO, *voters(1)], "", "", id="nobody can acknowledge it, so it ends by itself"),
-]
+def regression_codes(*snapshots: Snapshot) -> list[str]:
+    return [finding.code for finding in find_regressions(snapshots)]
 
 
-@pytest.mark.parametrize(("facts", "code", "said"), CHANGES)
-def test_change_between_snapshots_is_told(facts: list[dict[str, Any]], code: str, said: str) -> None:
-    snapshots = tuple(taken(number, **each) for number, each in enumerate(facts))
+def test_reports_a_companion_file_that_is_no_longer_saved() -> None:
+    snapshots = [with_files(FIRST, CA_KEY, SA_KEY), with_files(SECOND, CA_KEY, SA_KEY), with_files(THIRD, CA_KEY)]
 
-    told = list(find_regressions(snapshots))
+    [finding] = find_regressions(snapshots)
 
-    assert [each.code for each in told] == code.split()
-    for each in told:
-        text = f"{each.severity.value} {each.summary}\n{each.next_step}"
-        assert re.search(said.format(*(one.id for one in snapshots)), text), text
+    assert finding.code == "companions.fewer"
+    assert finding.severity == Severity.WARNING
+    assert SA_KEY in finding.summary
+    assert f" pin {SECOND.id}" in finding.next_step.splitlines()[1]
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param([SA_KEY], ["cp4/etc/kubernetes/pki/sa.key"], id="same file from another node"),
+        pytest.param(
+            ["cp1/kubelet-client-2026-08-01.pem"], ["cp1/kubelet-client-2026-08-20.pem"], id="renewed certificate"
+        ),
+        pytest.param([CA_KEY], [CA_KEY, SA_KEY], id="additional file"),
+    ],
+)
+def test_ignores_routine_changes_to_companion_files(before: list[str], after: list[str]) -> None:
+    assert regression_codes(with_files(FIRST, *before), with_files(SECOND, *after)) == []
+
+
+def test_ignores_an_unreadable_file_because_it_has_its_own_finding() -> None:
+    incomplete = companions_facts(CA_KEY).replace(missing=(MissingCompanion(name=SA_KEY, reason="no such file"),))
+
+    assert regression_codes(with_files(FIRST, CA_KEY, SA_KEY), with_manifest(SECOND, companions=incomplete)) == []
+
+
+@pytest.mark.parametrize(
+    ("voter_counts", "codes"),
+    [
+        pytest.param([3, 1, 1], ["members.fewer"], id="one member remains"),
+        pytest.param([3, 2, 2], ["members.fewer"], id="two members remain"),
+        pytest.param([5, 3, 3], [], id="scaled down"),
+        pytest.param([3, 3, 2], [], id="a member is being replaced"),
+        pytest.param([1, 1, 1], [], id="always one member"),
+        pytest.param([3, 0, 0], [], id="members are unknown"),
+    ],
+)
+def test_reports_a_lasting_drop_below_three_voters(voter_counts: list[int], codes: list[str]) -> None:
+    snapshots = map(with_voters, [FIRST, SECOND, THIRD], voter_counts)
+
+    assert regression_codes(*snapshots) == codes
+
+
+def test_reports_a_new_cluster_id_with_few_keys() -> None:
+    last_good = snapshot(TIMES[1], keys=3000)
+    recreated = snapshot(TIMES[2], keys=40, cluster_id="aa")
+
+    [finding] = find_regressions([snapshot(TIMES[0], keys=2000), last_good, recreated])
+
+    assert finding.code == "cluster.began_anew"
+    assert str(last_good.id) in finding.next_step
+
+
+def test_ignores_a_new_cluster_id_after_a_recovery() -> None:
+    recovered = snapshot(TIMES[2], keys=2900, cluster_id="aa")
+
+    assert regression_codes(snapshot(TIMES[0], keys=2000), snapshot(TIMES[1], keys=3000), recovered) == []
+
+
+def test_reports_that_authentication_was_disabled() -> None:
+    assert regression_codes(with_database(FIRST, auth_enabled=True), SECOND) == ["auth.switched_off"]
+
+
+def test_ignores_that_authentication_was_enabled() -> None:
+    assert regression_codes(FIRST, with_database(SECOND, auth_enabled=True)) == []
+
+
+def test_ignores_that_encryption_was_enabled() -> None:
+    assert regression_codes(FIRST, with_manifest(SECOND, stages=ENCRYPTED)) == []
+
+
+def test_reports_an_unencrypted_snapshot_between_encrypted_snapshots() -> None:
+    snapshots = [FIRST, with_manifest(SECOND, stages=ENCRYPTED), THIRD, with_manifest(FOURTH, stages=ENCRYPTED)]
+
+    [finding] = find_regressions(snapshots)
+
+    assert finding.code == "encryption.off"
+    assert str(THIRD.id) in finding.summary
+
+
+@pytest.mark.parametrize(("alarm", "severity"), [("NOSPACE:1", Severity.INFO), ("CORRUPT:1", Severity.WARNING)])
+def test_reports_an_alarm_that_would_still_be_active_after_a_restore(alarm: str, severity: Severity) -> None:
+    [finding] = find_regressions([with_database(FIRST, alarms=(alarm,))])
+
+    assert finding.code == "snapshot.alarm"
+    assert finding.severity == severity
+
+
+def test_ignores_a_cleared_alarm() -> None:
+    assert regression_codes(with_database(FIRST, alarms=("NOSPACE:1",)), SECOND) == []
+
+
+def test_old_regressions_expire_because_they_cannot_be_acknowledged() -> None:
+    complete = with_voters(with_files(snapshot("2026-06-01"), CA_KEY, SA_KEY), 3)
+
+    assert regression_codes(complete, with_voters(snapshot("2026-08-01"), 1), with_voters(THIRD, 1)) == []

@@ -1,4 +1,4 @@
-"""Names of companions, archives that come back from a bucket, and key files that do not open what they encrypted."""
+"""Companion file names, untrusted companion archives, and key files that cannot decrypt the snapshot's Secrets."""
 
 from __future__ import annotations
 
@@ -29,8 +29,13 @@ from etcd_dr.domain.snapshots.key_files import (
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged
-from fakes.catalog import catalog_of, moment, snapshot
-from fakes.shorthand import changed, companions
+from fakes.catalog import (
+    catalog_of,
+    companions_facts,
+    moment,
+    snapshot,
+    with_manifest,
+)
 
 LIMITS = CompanionLimits()
 CA = CompanionFile("m1/etc/kubernetes/pki/ca.key", 0o600, b"secret")
@@ -49,8 +54,8 @@ def test_name_is_origin_and_path() -> None:
         *(".m/a", "m1/\x1b[2J", f"m1/{1000 * 'a'}"),
     ],
 )
-def test_name_that_could_lead_elsewhere_is_none(name: str) -> None:
-    """It comes back from a bucket, and is printed and written to."""
+def test_rejects_an_unsafe_name(name: str) -> None:
+    """Names come from the store, and are printed and used as paths."""
     with pytest.raises(ValueError, match="invalid companion file name"):
         parse_name(name)
 
@@ -58,7 +63,7 @@ def test_name_that_could_lead_elsewhere_is_none(name: str) -> None:
 @given(
     st.lists(st.tuples(st.from_regex(r"[a-z]{1,8}/[a-z]{1,30}", fullmatch=True), st.binary(max_size=2000)), max_size=9)
 )
-def test_archive_gives_back_what_was_put_in(pairs: list[tuple[str, bytes]]) -> None:
+def test_archive_round_trips_and_is_deterministic(pairs: list[tuple[str, bytes]]) -> None:
     files = tuple(CompanionFile(name, 0o600, body) for name, body in sorted(dict(pairs).items()))
 
     assert unpack(pack(files), subject="x", limits=LIMITS) == files
@@ -67,11 +72,12 @@ def test_archive_gives_back_what_was_put_in(pairs: list[tuple[str, bytes]]) -> N
 
 def archive(*names: str, kind: bytes = tarfile.REGTYPE, link: str = "") -> bytes:
     buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as made:
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name in names:
             header = tarfile.TarInfo(name)
-            header.type, header.linkname = kind, link
-            made.addfile(header, io.BytesIO())
+            header.type = kind
+            header.linkname = link
+            tar.addfile(header, io.BytesIO())
     return buffer.getvalue()
 
 
@@ -79,50 +85,49 @@ def archive(*names: str, kind: bytes = tarfile.REGTYPE, link: str = "") -> bytes
     "body",
     [
         pytest.param(archive("/etc/passwd"), id="absolute"),
-        pytest.param(archive("m1/../../etc/passwd"), id="climbing"),
+        pytest.param(archive("m1/../../etc/passwd"), id="path traversal"),
         pytest.param(archive("m1/a", kind=tarfile.SYMTYPE, link="/etc/passwd"), id="symlink"),
         pytest.param(archive("m1/a", kind=tarfile.LNKTYPE, link="m1/b"), id="hardlink"),
         pytest.param(archive("m1/a", kind=tarfile.CHRTYPE), id="device"),
         pytest.param(archive("m1/a", kind=tarfile.FIFOTYPE), id="pipe"),
         pytest.param(archive("m1/a", kind=tarfile.DIRTYPE), id="directory"),
-        pytest.param(archive("m1/a", "m1/a"), id="twice"),
-        pytest.param(pack([CA])[:600], id="cut"),
+        pytest.param(archive("m1/a", "m1/a"), id="duplicate name"),
+        pytest.param(pack([CA])[:600], id="truncated"),
         pytest.param(b"not a tar archive" * 100, id="noise"),
         pytest.param(pack([CA, CRT]).replace(b"m1/etc", b"../etc"), id="edited"),
     ],
 )
-def test_hostile_archive_is_refused_whole(body: bytes) -> None:
+def test_rejects_an_unsafe_or_invalid_archive(body: bytes) -> None:
     with pytest.raises(SnapshotDamaged):
         unpack(body, subject="s3://bucket/companions", limits=LIMITS)
 
 
 @given(st.binary(max_size=3000), st.integers(0, 4000))
-def test_noise_is_damage_and_nothing_else(noise: bytes, at: int) -> None:
+def test_corrupt_archive_raises_snapshot_damaged_or_has_valid_names(noise: bytes, at: int) -> None:
     body = bytearray(pack([CA, CRT]))
     body[at : at + len(noise)] = noise
     try:
-        found = unpack(bytes(body), subject="x", limits=LIMITS)
+        files = unpack(bytes(body), subject="x", limits=LIMITS)
     except SnapshotDamaged:
         return
-    for file in found:
+    for file in files:
         parse_name(file.name)
 
 
-def test_too_many_files_are_refused() -> None:
+def test_rejects_too_many_files() -> None:
     with pytest.raises(SnapshotDamaged, match="more than 1"):
         unpack(pack([CA, CRT]), subject="x", limits=CompanionLimits(files=1))
 
 
-def test_node_lacks_what_it_had_and_has_no_more() -> None:
-    """Only its own files count, and hostile names do not."""
-    kept = companions("m1/etc/a", "m1/etc/b", "m2/etc/c", "local/etc/d", "m1/../etc/shadow")
+def test_missing_companions_ignores_other_nodes_and_unsafe_names() -> None:
+    saved = companions_facts("m1/etc/a", "m1/etc/b", "m2/etc/c", "local/etc/d", "m1/../etc/shadow")
 
-    assert missing_companions(kept, node="m1", has_file={"/etc/a"}.__contains__) == ("/etc/b",)
+    assert missing_companions(saved, node="m1", has_file={"/etc/a"}.__contains__) == ("/etc/b",)
     assert missing_companions(None, node="m1", has_file={"/etc/a"}.__contains__) == ()
 
 
-def test_own_file_goes_before_the_common_one() -> None:
-    """Certificates of a node are not those of another."""
+def test_prefers_the_file_of_the_node_to_the_local_file() -> None:
+    """A node must never get another node's certificates."""
     own = CompanionFile("m1/etc/x", 0o600, b"own")
     common = CompanionFile("local/etc/x", 0o600, b"common")
 
@@ -135,7 +140,8 @@ def test_traceback_prints_no_private_key() -> None:
     assert "secret" not in repr(CA)
 
 
-CP1, CP2 = "cp1/etc/kubernetes/enc/enc.yaml", "cp2/etc/kubernetes/enc/enc.yaml"
+CP1 = "cp1/etc/kubernetes/enc/enc.yaml"
+CP2 = "cp2/etc/kubernetes/enc/enc.yaml"
 
 
 def trial(name: str, opened: int, *, is_in_use: bool = False) -> KeyFileTrial:
@@ -143,7 +149,7 @@ def trial(name: str, opened: int, *, is_in_use: bool = False) -> KeyFileTrial:
 
 
 @pytest.mark.parametrize(
-    ("trials", "wrong"),
+    ("trials", "expected"),
     [
         pytest.param([], None, id="none"),
         pytest.param([trial(CP1, 5), trial(CP2, 5)], None, id="right"),
@@ -151,36 +157,38 @@ def trial(name: str, opened: int, *, is_in_use: bool = False) -> KeyFileTrial:
         pytest.param([trial(CP1, 5), trial(CP2, 4)], ((CP2,), False), id="one node"),
         pytest.param([trial(CP1, 5), trial(f"{CP1}.old", 0)], None, id="old copy"),
         pytest.param(
-            [trial(CP1, 0, is_in_use=True), trial(f"{CP1}.old", 5)], ((CP1,), False), id="overwritten beside its copy"
+            [trial(CP1, 0, is_in_use=True), trial(f"{CP1}.old", 5)],
+            ((CP1,), False),
+            id="active file is wrong, backup copy is correct",
         ),
         pytest.param([trial("../\n", 0)], (("../\n",), True), id="forged"),
     ],
 )
-def test_key_file_of_each_node_is_judged(trials: list[KeyFileTrial], wrong: object) -> None:
-    """The one that the API server is started with, where that is known; else one that opens everything is enough."""
-    closed = find_key_file_problem(trials)
+def test_evaluates_the_key_file_of_every_node(trials: list[KeyFileTrial], expected: object) -> None:
+    """If the API server's key file is known, it must decrypt everything. Otherwise, any file on the node may do so."""
+    problem = find_key_file_problem(trials)
 
-    assert (closed and (closed.files, closed.is_everywhere)) == wrong
-
-
-def with_key_file(one: Snapshot, *, opened: int) -> Snapshot:
-    return changed(one, companions=companions(CP1), key_files=(trial(CP1, opened),))
+    assert (problem and (problem.files, problem.is_everywhere)) == expected
 
 
-def test_older_snapshot_with_the_right_file_is_named() -> None:
-    """It must not expire: the key may be nowhere else."""
+def with_key_file(original: Snapshot, *, opened: int) -> Snapshot:
+    return with_manifest(original, companions=companions_facts(CP1), key_files=(trial(CP1, opened),))
+
+
+def test_suggests_pinning_an_older_snapshot_with_a_working_key_file() -> None:
+    """That snapshot may contain the only copy of the key."""
     older = with_key_file(snapshot("2026-08-20 02:00"), opened=5)
     newest = with_key_file(snapshot("2026-08-20 03:00"), opened=0)
 
-    closed = newest_key_file_problem(catalog_of(older, newest))
+    problem = newest_key_file_problem(catalog_of(older, newest))
 
-    assert closed is not None
-    assert f"etcd-dr snapshot pin {older.id}" in closed.next_step
+    assert problem is not None
+    assert f"etcd-dr snapshot pin {older.id}" in problem.next_step
     assert newest_key_file_problem(catalog_of(older)) is None
 
 
-def test_readiness_has_a_reservation() -> None:
-    """The database comes back, and its Secrets do not."""
+def test_wrong_key_file_lowers_the_readiness_verdict() -> None:
+    """The database can be restored, but its Secrets cannot be decrypted."""
     now = moment("2026-08-20 03:30")
     catalog = catalog_of(with_key_file(snapshot("2026-08-20 03:00"), opened=0))
 
@@ -191,7 +199,7 @@ def test_readiness_has_a_reservation() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "body", "is_one"),
+    ("name", "body", "expected"),
     [
         (CP1, b"", True),
         ("cp1/var/lib/rancher/k3s/server/cred/encryption-config.json", b"overwritten", True),
@@ -201,12 +209,12 @@ def test_readiness_has_a_reservation() -> None:
         ("cp1/var/lib/rancher/k3s/server/cred/encryption-state.json", b"{}", False),
     ],
 )
-def test_key_file_is_known_by_its_content_or_its_name(name: str, body: bytes, is_one: bool) -> None:
-    """One that was overwritten is one still."""
-    assert is_key_file(CompanionFile(name, 0o600, body)) is is_one
+def test_recognizes_a_key_file_by_content_or_name(name: str, body: bytes, expected: bool) -> None:
+    """The name identifies a key file whose content was overwritten."""
+    assert is_key_file(CompanionFile(name, 0o600, body)) is expected
 
 
-def test_manifest_of_the_api_server_names_the_file_in_use_on_its_own_node() -> None:
+def test_reads_the_active_key_file_from_the_api_server_manifest() -> None:
     pod = b"    - --encryption-provider-config-automatic-reload=true\n    - --encryption-provider-config=/etc/enc/a.yaml\n"
     manifest = CompanionFile("cp2/etc/kubernetes/manifests/kube-apiserver.yaml", 0o600, pod)
 
@@ -216,8 +224,8 @@ def test_manifest_of_the_api_server_names_the_file_in_use_on_its_own_node() -> N
 def test_key_file_result_in_the_wording_of_an_earlier_release_is_still_reported() -> None:
     stored = KeyFileTrial(name=CP1, tried=6, opened=5, problem="has no key aescbc key1", is_in_use=True)
 
-    closed = find_key_file_problem([stored])
+    problem = find_key_file_problem([stored])
 
-    assert closed is not None
-    assert closed.files == (CP1,)
-    assert "(has no key aescbc key1)" in closed.summary
+    assert problem is not None
+    assert problem.files == (CP1,)
+    assert "(has no key aescbc key1)" in problem.summary

@@ -1,4 +1,4 @@
-"""What is said of snapshots that no trusted signer vouches for, and of those that vanished."""
+"""Findings about snapshots that have no trusted signature or that have vanished from the store."""
 
 from __future__ import annotations
 
@@ -20,20 +20,22 @@ from fakes.catalog import catalog_of, following, moment, signed, snapshot, trust
 FIRST, SECOND, THIRD = (snapshot(f"2026-08-20 0{hour}:00") for hour in (1, 2, 3))
 
 
-def told(catalog: Catalog) -> dict[str, Severity]:
-    return {each.code: each.severity for each in evaluate_signatures(catalog)}
+def severities_by_code(catalog: Catalog) -> dict[str, Severity]:
+    return {finding.code: finding.severity for finding in evaluate_signatures(catalog)}
 
 
-def test_snapshots_of_earlier_releases_are_calm_and_later_ones_without_a_signature_an_alarm() -> None:
-    """Signing begins with the first snapshot that was signed when it was taken, and not with a look at an old one."""
-    assert told(trusting_catalog(FIRST, signed(SECOND))) == {"signature.older": Severity.INFO}
-    assert told(trusting_catalog(signed(FIRST), SECOND)) == {"signature.missing": Severity.WARNING}
-    looked_at = signed(FIRST, is_later=True)
-    assert told(trusting_catalog(looked_at, SECOND, signed(THIRD))) == {"signature.older": Severity.INFO}
+def test_warns_only_about_unsigned_snapshots_taken_after_signing_was_enabled() -> None:
+    """Signing starts with the first snapshot that was signed at creation. Signing an old snapshot does not count."""
+    assert severities_by_code(trusting_catalog(FIRST, signed(SECOND))) == {"signature.older": Severity.INFO}
+    assert severities_by_code(trusting_catalog(signed(FIRST), SECOND)) == {"signature.missing": Severity.WARNING}
+    signed_later = signed(FIRST, is_later=True)
+    assert severities_by_code(trusting_catalog(signed_later, SECOND, signed(THIRD))) == {
+        "signature.older": Severity.INFO
+    }
 
 
 @pytest.mark.parametrize(
-    ("vouching", "code", "severity"),
+    ("signature", "code", "severity"),
     [
         (
             SignatureCheck(SignatureStatus.UNTRUSTED, "SHA256:abc", "ssh-ed25519 abc"),
@@ -43,54 +45,61 @@ def test_snapshots_of_earlier_releases_are_calm_and_later_ones_without_a_signatu
         (SignatureCheck(SignatureStatus.BROKEN), "signature.broken", Severity.CRITICAL),
     ],
 )
-def test_wrong_signature_is_told_whenever_its_snapshot_was_taken(
-    vouching: SignatureCheck, code: str, severity: Severity
+def test_reports_a_bad_signature_regardless_of_the_snapshot_time(
+    signature: SignatureCheck, code: str, severity: Severity
 ) -> None:
-    """The time stands in the manifest, which is what nobody vouches for."""
-    catalog = trusting_catalog(replace(FIRST, signature=vouching), signed(SECOND))
+    """The time comes from the manifest, which cannot be trusted."""
+    catalog = trusting_catalog(replace(FIRST, signature=signature), signed(SECOND))
 
-    assert told(catalog) == {code: severity}
+    assert severities_by_code(catalog) == {code: severity}
     assert count_unsigned(catalog)[code.removeprefix("signature.")] == 1
 
 
-def test_vanished_snapshot_is_the_weightiest() -> None:
-    """Somebody deletes backups."""
+def test_vanished_snapshot_is_critical_and_listed_first() -> None:
     catalog = replace(trusting_catalog(FIRST, signed(SECOND)), vanished=(VanishedSnapshot("x", str(SECOND.id)),))
 
-    assert next(iter(told(catalog).items())) == ("snapshot.vanished", Severity.CRITICAL)
+    assert next(iter(severities_by_code(catalog).items())) == ("snapshot.vanished", Severity.CRITICAL)
 
 
-def test_next_step_removes_no_snapshot_whose_manifest_alone_was_replaced() -> None:
-    """Its data may be whole, and the manifest among the bucket's older versions."""
+def test_does_not_suggest_deleting_a_snapshot_whose_manifest_was_replaced() -> None:
+    """The data may be intact, and the bucket may have an older version of the manifest."""
     vanished = (VanishedSnapshot(str(FIRST.id), str(SECOND.id)),)
-    changed = replace(FIRST, signature=SignatureCheck(SignatureStatus.BROKEN))
+    tampered = replace(FIRST, signature=SignatureCheck(SignatureStatus.BROKEN))
 
     [replaced, _] = evaluate_signatures(replace(trusting_catalog(FIRST, signed(SECOND)), vanished=vanished))
 
-    assert (replaced.code, "snapshot delete" in replaced.next_step) == ("snapshot.vanished", False)
-    assert set(told(replace(trusting_catalog(changed, signed(SECOND)), vanished=vanished))) == {"signature.broken"}
+    assert replaced.code == "snapshot.vanished"
+    assert "snapshot delete" not in replaced.next_step
+    assert set(severities_by_code(replace(trusting_catalog(tampered, signed(SECOND)), vanished=vanished))) == {
+        "signature.broken"
+    }
 
 
-def readiness_reasons(catalog: Catalog, **terms: bool) -> dict[str, ReadinessSeverity]:
+def readiness_reasons(catalog: Catalog, **settings: bool) -> dict[str, ReadinessSeverity]:
     now = moment("2026-08-20 03:30")
-    facts = ReadinessFacts(cluster="prod", now=now, catalog=catalog, read_at=now, settings=ReadinessSettings(**terms))
-    return {each.code: each.severity for each in evaluate_readiness(facts).reasons if each.code.startswith("signature")}
+    facts = ReadinessFacts(
+        cluster="prod", now=now, catalog=catalog, read_at=now, settings=ReadinessSettings(**settings)
+    )
+    return {
+        finding.code: finding.severity
+        for finding in evaluate_readiness(facts).reasons
+        if finding.code.startswith("signature")
+    }
 
 
-def test_readiness_says_in_one_note_that_nobody_is_trusted_and_no_without_any_signature() -> None:
-    """The first changes nothing for anybody; the second is the end of the way back."""
+def test_missing_signatures_block_readiness_only_if_signers_are_configured() -> None:
     assert readiness_reasons(catalog_of(FIRST), trusts_signers=False) == {"signature.not_asked": ReadinessSeverity.NOTE}
     assert readiness_reasons(trusting_catalog(FIRST)) == {"signature.none": ReadinessSeverity.BLOCKER}
     assert readiness_reasons(trusting_catalog(signed(FIRST))) == {}
 
 
-def test_kit_from_before_signatures_is_told_that_it_believes_everybody() -> None:
-    """It lies in a safe, and is found in a disaster."""
+def test_warns_if_a_kit_has_no_trusted_signers_for_a_signed_store() -> None:
+    """A kit that predates signing may stay unused until a disaster."""
     assert check_signers(catalog_of(FIRST, following(SECOND, FIRST))).result is KitResult.WARNING
     assert check_signers(trusting_catalog(signed(FIRST), signed(following(SECOND, FIRST)))).result is KitResult.PASSED
 
 
-def test_cluster_with_external_backups_is_not_told_to_take_a_snapshot() -> None:
+def test_does_not_suggest_taking_a_snapshot_if_backups_are_external() -> None:
     damaged = evaluate_newest(replace(SECOND, data=DataPresence.MISSING), FIRST)
     unverified = evaluate_newest(SECOND.with_records(verifications=()), FIRST)
 

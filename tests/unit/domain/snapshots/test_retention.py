@@ -1,8 +1,4 @@
-"""What stays, what goes, and why.
-
-A row is a policy and the snapshots of a store (fakes/shorthand.py) at noon of 20 August. `-` before a word: these go.
-`>daily+hourly` behind one: these are all their reasons.
-"""
+"""Retention decisions and their reasons, properties that hold for every policy, and retention forecasts."""
 
 from __future__ import annotations
 
@@ -26,135 +22,418 @@ from etcd_dr.domain.retention.policy import (
     decide_retention,
     forecast_retention,
 )
+from etcd_dr.domain.retention.policy import RetentionReasonCode as Reason
 from etcd_dr.domain.signatures import UNSIGNED
-from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
+from etcd_dr.domain.snapshots.catalog import TIME_LABEL, Catalog, UnreadableEntry
+from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.verification import VerificationLevel
-from fakes.catalog import catalog_of, moment, snapshot, with_proof
-from fakes.shorthand import at, changed, companions, written
-from rows import rows
+from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
+from fakes.catalog import (
+    State,
+    catalog_of,
+    companions_facts,
+    daily_snapshots,
+    hourly_snapshots,
+    moment,
+    snapshot,
+    with_manifest,
+    with_proof,
+)
 
 NOW = moment("2026-08-20 12:00")
-HOUR, DAY = timedelta(hours=1), timedelta(days=1)
-BERLIN = "zone=Europe/Berlin"
-YEAR = """
-    -2024-12-31 2025-08-20,pinned -2025-12-01..2025-12-30 2025-12-31>yearly -01-30 01-31>monthly 02-28 03-31 04-30 05-31
-    -06-29 06-30 -07-19..07-25 07-26>weekly -07-27..07-30 07-31 -01 02 -03..08 09 -10..13 14>daily 15..18
-    -19T00..19T12 19T13..20T12
-"""
-
-COUNTED = {
-    "an empty policy keeps everything": ("", "2020-01-01,damaged>empty 07-01..20"),
-    "the newest of each bucket stays, with every rule that it serves": (
-        "daily=2 hourly=3",
-        "-18>beyond -19T22 19T23>daily -20T09>represented+beyond 20T10..20T11>hourly 20T12>newest_proven+hourly+daily",
-    ),
-    "empty buckets use up no number": ("daily=3", "-01-09 05-01 03 20"),
-    "a proven one stands for its day before newer ones": ("daily=2", "19T20 -19T21,unproven -19T22,diverged 20T11"),
-    "one of unknown worth is better than a damaged one": ("daily=2", "19T10,unproven -19T11,damaged 20T11"),
-    **{
-        f"{state} ones stay as the best of their day and do not count": ("daily=3", f"-10..12 13..14 15..19,{state} 20")
-        for state in ("unproven", "stored", "inconclusive", "damaged", "diverged")
-    },
-    "a damaged one goes behind enough proven ones": ("daily=3", "-01,damaged 18..20"),
-    "a pinned one may stand for its bucket": ("daily=1", "-20T10 20T11,pinned"),
-    "within is about time, whatever the state": ("within=3", "-15 -16,damaged 17 18,unproven 19,damaged>within 20"),
-    "history does not melt away while nothing arrives": ("within=30 now=2027-08-20", "-06-01..07-20 07-21..20"),
-    "days are those of the time zone": (f"daily=2 {BERLIN}", "-18T23:30 19T21:30 -19T22:30 20T11"),
-    "the hour that a clock change repeats is two": (f"hourly=3 {BERLIN} now=11-01", "10-25T00:30..10-25T02:30"),
-    "weeks are ISO weeks across the year": ("weekly=2 now=2027-01-05", "-12-20 -12-31 2027-01-01 2027-01-04"),
-    "a year under all rules": ("hourly=24 daily=7 weekly=5 monthly=8 yearly=2", YEAR),
-}
-SAFETY = {
-    "nothing goes where nothing is proven": ("last=1", "19T01..20T11,unproven 20T12,unproven>nothing_proven+last"),
-    "nothing newer than the newest proven one goes": ("daily=1", "-20T01 20T02 20T03..20T12,damaged>newer_than_proven"),
-    "the newest proven one stays however old": ("last=1", "2020-02-02>newest_proven+last 20T08..20T12,unproven"),
-    "so many restore points stay": ("daily=1 min_restore_points=3", "-20T04..20T09 20T10>restore_point 20T11..20T12"),
-    "restore points are at least one": ("last=1 min_restore_points=0", "20T01>newest_proven+last 20T12,damaged"),
-    "evidence stays": ("last=1", "-01,drilled 02,opened 03,drilled>evidence 05,scratch_drilled -06,drill_failed 20"),
-    "a pinned one stays": ("last=1", "2020-01-01,pinned>pinned -20T10..20T11 20T12"),
-    "those of another cluster neither go nor count": ("last=2", "-16 17 18 19..20,cluster=staging>other_cluster"),
-    "one from the future protects nothing and stays": ("last=2", "-18 19 20>newest_proven+last 2036-01-01>future"),
-    "a lead of minutes is no future": ("last=1", f"{NOW + MAX_CLOCK_SKEW:%dT%H:%M}>newest_proven+last"),
-    "a clock that fell back here removes nothing": ("last=1 now=1970-01-01", "01..20>future"),
-    "a clock far ahead here changes nothing": ("daily=3 within=10 now=2040-08-20", "-01..09 10..20"),
-    "a higher revision is believed, not its old time": ("last=1", "01,revision=9>clock_behind 20,revision=8"),
-    "the same revision proves nothing about clocks": ("last=1", "-01,revision=8 20,revision=8"),
-    "nor does a higher one of another etcd cluster": ("last=1", "-01,revision=9,cluster_id=aaaa 20,revision=8"),
-    "a misdated copy stays": ("last=1", "-18,revision=2 19,revision=9 20,revision=3,file_dated>misdated"),
-}
+HOUR = timedelta(hours=1)
+DAY = timedelta(days=1)
+BERLIN = ZoneInfo("Europe/Berlin")
+KEEP_ONE = RetentionPolicy(keep_last=1)
 
 
-def decided(policy: str, catalog: Catalog) -> RetentionPlan:
-    """Decide by a policy as rows say it: counts without `keep_`, `within` in days, and `zone` and `now`."""
-    said = dict(word.split("=") for word in policy.split())
-    now, rules = at(said.pop("now", "20T12")), {"time_zone": ZoneInfo(said.pop("zone", "UTC"))}
-    for name, count in said.items():
-        rules[name if name.startswith("min_") else f"keep_{name}"] = int(count) * (DAY if name == "within" else 1)
-    return decide_retention(catalog, RetentionPolicy(**rules), now=now)
+def ids(items: Iterable[RetentionDecision | Snapshot]) -> list[SnapshotId]:
+    return [item.id for item in items]
 
 
-def ids(decided: Iterable[RetentionDecision | Snapshot]) -> list[SnapshotId]:
-    return [each.id for each in decided]
+def decide(policy: RetentionPolicy, *snapshots: Snapshot, now: datetime = NOW) -> RetentionPlan:
+    """Return the retention plan, after checking that it has one decision per snapshot, oldest first."""
+    catalog = catalog_of(*snapshots)
+    plan = decide_retention(catalog, policy, now=now)
+    assert ids(plan.decisions) == ids(catalog.snapshots)
+    return plan
 
 
-@rows("policy, store", COUNTED | SAFETY)
-def test_what_stays_and_why(policy: str, store: str) -> None:
-    words = [word.partition(">") for word in store.split()]
-    said = [(one, word[0] != "-", why) for word, _, why in words for one in written(word.removeprefix("-"))]
-
-    plan = decided(policy, catalog_of(*(one for one, _, _ in said)))
-
-    assert [(each.id, each.is_kept) for each in plan.decisions] == [(one.id, stays) for one, stays, _ in said]
-    for decision, (_, _, why) in zip(plan.decisions, said, strict=True):
-        assert not why or {reason.code.split(".")[1] for reason in decision.reasons} == set(why.split("+"))
+def reasons(plan: RetentionPlan, target: Snapshot) -> set[Reason]:
+    [decision] = [decision for decision in plan.decisions if decision.id == target.id]
+    return {reason.code for reason in decision.reasons}
 
 
-def test_reasons_say_who_pinned_what_does_not_count_and_what_shows_a_date_wrong() -> None:
-    store = written("01,pinned,revision=1 18,damaged,revision=2 19,revision=9 20,revision=3,file_dated")
+def test_empty_policy_keeps_everything() -> None:
+    damaged = snapshot("2020-01-01", state="damaged")
 
-    pinned, damaged, newest, copy = decided("daily=2", catalog_of(*store)).decisions
+    plan = decide(RetentionPolicy(), damaged, *daily_snapshots("2026-07-01", "2026-08-20"))
 
+    assert not plan.removed
+    assert reasons(plan, damaged) == {Reason.EVERYTHING}
+
+
+def test_keeps_the_newest_snapshot_per_period_and_lists_every_matching_rule() -> None:
+    oldest = snapshot("2026-08-18")
+    yesterday_22, yesterday_23 = hourly_snapshots("2026-08-19 22:00", "2026-08-19 23:00")
+    today = hourly_snapshots("2026-08-20 09:00", "2026-08-20 12:00")
+
+    plan = decide(RetentionPolicy(keep_daily=2, keep_hourly=3), oldest, yesterday_22, yesterday_23, *today)
+
+    assert ids(plan.removed) == [oldest.id, yesterday_22.id, today[0].id]
+    assert reasons(plan, oldest) == {Reason.BEYOND}
+    assert reasons(plan, yesterday_23) == {Reason.DAILY}
+    assert reasons(plan, today[0]) == {Reason.REPRESENTED, Reason.BEYOND}
+    assert reasons(plan, today[1]) == {Reason.HOURLY}
+    assert reasons(plan, today[2]) == {Reason.HOURLY}
+    assert reasons(plan, today[3]) == {Reason.NEWEST_VERIFIED, Reason.HOURLY, Reason.DAILY}
+
+
+@pytest.mark.parametrize(
+    ("policy", "kept", "removed"),
+    [
+        pytest.param(
+            RetentionPolicy(keep_daily=3),
+            [snapshot("2026-05-01"), snapshot("2026-08-03"), snapshot("2026-08-20")],
+            [snapshot("2026-01-09")],
+            id="days without snapshots do not count",
+        ),
+        pytest.param(
+            RetentionPolicy(keep_daily=2),
+            [snapshot("2026-08-19 20:00"), snapshot("2026-08-20 11:00")],
+            [snapshot("2026-08-19 21:00", state="unproven"), snapshot("2026-08-19 22:00", state="diverged")],
+            id="verified is preferred to newer",
+        ),
+        pytest.param(
+            RetentionPolicy(keep_daily=2),
+            [snapshot("2026-08-19 10:00", state="unproven"), snapshot("2026-08-20 11:00")],
+            [snapshot("2026-08-19 11:00", state="damaged")],
+            id="unverified is preferred to damaged",
+        ),
+        pytest.param(
+            RetentionPolicy(keep_daily=3),
+            daily_snapshots("2026-08-18", "2026-08-20"),
+            [snapshot("2026-08-01", state="damaged")],
+            id="damaged snapshot expires",
+        ),
+        pytest.param(
+            RetentionPolicy(keep_daily=1),
+            [snapshot("2026-08-20 11:00", pinned=True)],
+            [snapshot("2026-08-20 10:00")],
+            id="pinned snapshot can represent its day",
+        ),
+        pytest.param(
+            RetentionPolicy(keep_daily=2, time_zone=BERLIN),
+            [snapshot("2026-08-19 21:30"), snapshot("2026-08-20 11:00")],
+            [snapshot("2026-08-18 23:30"), snapshot("2026-08-19 22:30")],
+            id="days follow the time zone",
+        ),
+    ],
+)
+def test_keeps_the_best_snapshot_per_day(
+    policy: RetentionPolicy, kept: list[Snapshot], removed: list[Snapshot]
+) -> None:
+    plan = decide(policy, *kept, *removed)
+
+    assert ids(plan.removed) == ids(removed)
+
+
+@pytest.mark.parametrize("state", ["unproven", "stored", "inconclusive", "damaged", "diverged"])
+def test_days_without_a_verified_snapshot_are_kept_but_not_counted(state: State) -> None:
+    verified = daily_snapshots("2026-08-10", "2026-08-14")
+    not_verified = daily_snapshots("2026-08-15", "2026-08-19", state=state)
+
+    plan = decide(RetentionPolicy(keep_daily=3), *verified, *not_verified, snapshot("2026-08-20"))
+
+    assert ids(plan.removed) == ids(verified[:3])
+
+
+def test_keep_within_ignores_the_verification_state() -> None:
+    expired = [snapshot("2026-08-15"), snapshot("2026-08-16", state="damaged")]
+    damaged = snapshot("2026-08-19", state="damaged")
+    recent = [snapshot("2026-08-17"), snapshot("2026-08-18", state="unproven"), damaged, snapshot("2026-08-20")]
+
+    plan = decide(RetentionPolicy(keep_within=3 * DAY), *expired, *recent)
+
+    assert ids(plan.removed) == ids(expired)
+    assert reasons(plan, damaged) == {Reason.WITHIN}
+
+
+def test_snapshots_do_not_expire_while_no_new_snapshots_are_taken() -> None:
+    snapshots = daily_snapshots("2026-06-01", "2026-08-20")
+
+    plan = decide(RetentionPolicy(keep_within=30 * DAY), *snapshots, now=moment("2027-08-20"))
+
+    assert ids(plan.kept) == ids(daily_snapshots("2026-07-21", "2026-08-20"))
+
+
+def test_hour_that_repeats_when_dst_ends_counts_twice() -> None:
+    snapshots = hourly_snapshots("2026-10-25 00:30", "2026-10-25 02:30")
+
+    plan = decide(RetentionPolicy(keep_hourly=3, time_zone=BERLIN), *snapshots, now=moment("2026-11-01"))
+
+    assert not plan.removed
+
+
+def test_uses_iso_weeks_across_the_new_year() -> None:
+    december = [snapshot("2026-12-20"), snapshot("2026-12-31")]
+    january = [snapshot("2027-01-01"), snapshot("2027-01-04")]
+
+    plan = decide(RetentionPolicy(keep_weekly=2), *december, *january, now=moment("2027-01-05"))
+
+    assert ids(plan.kept) == ids(january)
+
+
+def test_combines_all_rules_over_a_year() -> None:
+    policy = RetentionPolicy(keep_hourly=24, keep_daily=7, keep_weekly=5, keep_monthly=8, keep_yearly=2)
+    pinned = snapshot("2025-08-20", pinned=True)
+    yearly = snapshot("2025-12-31")
+    month_ends = ["2026-01-31", "2026-02-28", "2026-03-31", "2026-04-30", "2026-05-31", "2026-06-30", "2026-07-31"]
+    monthly = [snapshot(day) for day in month_ends]
+    weekly = [snapshot(sunday) for sunday in ("2026-07-26", "2026-08-02", "2026-08-09")]
+    daily = daily_snapshots("2026-08-14", "2026-08-18")
+    hourly = hourly_snapshots("2026-08-19 13:00", "2026-08-20 12:00")
+    surplus = [
+        snapshot("2024-12-31"),
+        *daily_snapshots("2025-12-01", "2025-12-30"),
+        snapshot("2026-01-30"),
+        snapshot("2026-06-29"),
+        *daily_snapshots("2026-07-19", "2026-07-25"),
+        *daily_snapshots("2026-07-27", "2026-07-30"),
+        snapshot("2026-08-01"),
+        *daily_snapshots("2026-08-03", "2026-08-08"),
+        *daily_snapshots("2026-08-10", "2026-08-13"),
+        *hourly_snapshots("2026-08-19 00:00", "2026-08-19 12:00"),
+    ]
+
+    plan = decide(policy, pinned, yearly, *monthly, *weekly, *daily, *hourly, *surplus)
+
+    assert ids(plan.removed) == ids(surplus)
+    assert reasons(plan, yearly) == {Reason.YEARLY}
+    assert reasons(plan, monthly[0]) == {Reason.MONTHLY}
+    assert reasons(plan, weekly[0]) == {Reason.WEEKLY}
+    assert reasons(plan, daily[0]) == {Reason.DAILY}
+
+
+def test_removes_nothing_if_no_snapshot_is_verified() -> None:
+    snapshots = hourly_snapshots("2026-08-19 01:00", "2026-08-20 12:00", state="unproven")
+
+    plan = decide(KEEP_ONE, *snapshots)
+
+    assert not plan.removed
+    assert reasons(plan, snapshots[-1]) == {Reason.NOTHING_VERIFIED, Reason.LAST}
+
+
+def test_keeps_everything_after_the_newest_verified_snapshot() -> None:
+    oldest = snapshot("2026-08-20 01:00")
+    damaged = hourly_snapshots("2026-08-20 03:00", "2026-08-20 12:00", state="damaged")
+
+    plan = decide(RetentionPolicy(keep_daily=1), oldest, snapshot("2026-08-20 02:00"), *damaged)
+
+    assert ids(plan.removed) == [oldest.id]
+    assert all(reasons(plan, s) == {Reason.NEWER_THAN_VERIFIED} for s in damaged)
+
+
+def test_keeps_the_newest_verified_snapshot_regardless_of_its_age() -> None:
+    verified = snapshot("2020-02-02")
+
+    plan = decide(KEEP_ONE, verified, *hourly_snapshots("2026-08-20 08:00", "2026-08-20 12:00", state="unproven"))
+
+    assert not plan.removed
+    assert reasons(plan, verified) == {Reason.NEWEST_VERIFIED, Reason.LAST}
+
+
+def test_keeps_the_minimum_number_of_restore_points() -> None:
+    snapshots = hourly_snapshots("2026-08-20 04:00", "2026-08-20 12:00")
+
+    plan = decide(RetentionPolicy(keep_daily=1, min_restore_points=3), *snapshots)
+
+    assert ids(plan.kept) == ids(snapshots[-3:])
+    assert reasons(plan, snapshots[-3]) == {Reason.RESTORE_POINT}
+
+
+def test_keeps_one_restore_point_even_if_the_minimum_is_zero() -> None:
+    verified = snapshot("2026-08-20 01:00")
+
+    plan = decide(RetentionPolicy(keep_last=1, min_restore_points=0), verified, snapshot(NOW, state="damaged"))
+
+    assert not plan.removed
+    assert reasons(plan, verified) == {Reason.NEWEST_VERIFIED, Reason.LAST}
+
+
+def test_keeps_the_latest_evidence_of_successful_drills_and_decryption() -> None:
+    def encrypted(taken_at: str) -> Snapshot:
+        return snapshot(taken_at, stages=(StageFacts(name="age", parameters={"recipients": ("age1alice",)}),))
+
+    def drilled(taken_at: str, **fields: object) -> Snapshot:
+        return with_proof(encrypted(taken_at), VerificationLevel.RESTORABLE, at=moment(taken_at) + HOUR, **fields)
+
+    record = DrillRecord(phases={}, rto_seconds=30.0)
+    older_drill = drilled("2026-08-01", drill=record)
+    decrypted = with_proof(encrypted("2026-08-02"), VerificationLevel.INTACT, at=moment("2026-08-12"))
+    latest_drill = drilled("2026-08-03", drill=record)
+    scratch_drill = drilled("2026-08-05", made_from=VerificationOrigin.SCRATCH)
+    failed_drill = drilled("2026-08-06", result=VerificationResult.FAILED)
+
+    plan = decide(KEEP_ONE, older_drill, decrypted, latest_drill, scratch_drill, failed_drill, snapshot("2026-08-20"))
+
+    assert ids(plan.removed) == [older_drill.id, failed_drill.id]
+    assert reasons(plan, latest_drill) == {Reason.EVIDENCE}
+
+
+def test_keeps_a_pinned_snapshot() -> None:
+    pinned = snapshot("2020-01-01", pinned=True)
+    recent = hourly_snapshots("2026-08-20 10:00", "2026-08-20 12:00")
+
+    plan = decide(KEEP_ONE, pinned, *recent)
+
+    assert ids(plan.kept) == [pinned.id, recent[-1].id]
+    assert reasons(plan, pinned) == {Reason.PINNED}
+
+
+def test_snapshots_of_another_cluster_are_kept_but_not_counted() -> None:
+    own = daily_snapshots("2026-08-16", "2026-08-18")
+    foreign = [snapshot("2026-08-19", cluster="staging"), snapshot("2026-08-20", cluster="staging")]
+
+    plan = decide(RetentionPolicy(keep_last=2), *own, *foreign)
+
+    assert ids(plan.removed) == [own[0].id]
+    assert all(reasons(plan, s) == {Reason.OTHER_CLUSTER} for s in foreign)
+
+
+def test_future_snapshot_is_kept_but_not_counted() -> None:
+    past = daily_snapshots("2026-08-18", "2026-08-20")
+    future = snapshot("2036-01-01")
+
+    plan = decide(RetentionPolicy(keep_last=2), *past, future)
+
+    assert ids(plan.removed) == [past[0].id]
+    assert reasons(plan, past[-1]) == {Reason.NEWEST_VERIFIED, Reason.LAST}
+    assert reasons(plan, future) == {Reason.FUTURE}
+
+
+def test_snapshot_within_the_clock_skew_tolerance_counts_normally() -> None:
+    slightly_ahead = snapshot(NOW + MAX_CLOCK_SKEW)
+
+    plan = decide(KEEP_ONE, slightly_ahead)
+
+    assert not plan.removed
+    assert reasons(plan, slightly_ahead) == {Reason.NEWEST_VERIFIED, Reason.LAST}
+
+
+def test_removes_nothing_if_the_local_clock_was_reset() -> None:
+    snapshots = daily_snapshots("2026-08-01", "2026-08-20")
+
+    plan = decide(KEEP_ONE, *snapshots, now=moment("1970-01-01"))
+
+    assert not plan.removed
+    assert all(reasons(plan, s) == {Reason.FUTURE} for s in snapshots)
+
+
+def test_removes_nothing_extra_if_the_local_clock_is_years_ahead() -> None:
+    snapshots = daily_snapshots("2026-08-01", "2026-08-20")
+
+    plan = decide(RetentionPolicy(keep_daily=3, keep_within=10 * DAY), *snapshots, now=moment("2040-08-20"))
+
+    assert ids(plan.kept) == ids(daily_snapshots("2026-08-10", "2026-08-20"))
+
+
+def test_keeps_a_snapshot_with_an_older_date_but_a_higher_revision() -> None:
+    backdated = snapshot("2026-08-01", revision=9)
+
+    plan = decide(KEEP_ONE, backdated, snapshot("2026-08-20", revision=8))
+
+    assert not plan.removed
+    assert reasons(plan, backdated) == {Reason.CLOCK_BEHIND}
+
+
+@pytest.mark.parametrize(
+    "older",
+    [
+        pytest.param(snapshot("2026-08-01", revision=8), id="same revision"),
+        pytest.param(snapshot("2026-08-01", revision=9, cluster_id="aaaa"), id="higher revision, other cluster ID"),
+    ],
+)
+def test_removes_an_older_snapshot_whose_revision_does_not_contradict_its_date(older: Snapshot) -> None:
+    plan = decide(KEEP_ONE, older, snapshot("2026-08-20", revision=8))
+
+    assert ids(plan.removed) == [older.id]
+
+
+# An import of an old state, dated by the modification time of its file.
+MISDATED_IMPORT = with_manifest(snapshot("2026-08-20", revision=3), labels={TIME_LABEL: "file"})
+
+
+def test_misdated_import_is_kept_but_not_counted() -> None:
+    oldest = snapshot("2026-08-18", revision=2)
+
+    plan = decide(KEEP_ONE, oldest, snapshot("2026-08-19", revision=9), MISDATED_IMPORT)
+
+    assert ids(plan.removed) == [oldest.id]
+    assert reasons(plan, MISDATED_IMPORT) == {Reason.MISDATED}
+
+
+def test_reasons_explain_pinned_uncounted_and_misdated_snapshots() -> None:
+    plan = decide(
+        RetentionPolicy(keep_daily=2),
+        snapshot("2026-08-01", revision=1, pinned=True),
+        snapshot("2026-08-18", revision=2, state="damaged"),
+        snapshot("2026-08-19", revision=9),
+        MISDATED_IMPORT,
+    )
+
+    pinned, damaged, newest, misdated = plan.decisions
     assert str(pinned.reasons[0]) == "pinned by somebody: before an upgrade"
     assert "not counted" in str(damaged.reasons[0])
-    assert str(newest.id) in copy.reasons[0].detail
+    assert str(newest.id) in misdated.reasons[0].detail
 
 
-def test_unreadable_entries_are_reported_and_never_decided_about() -> None:
+def test_reports_unreadable_entries_without_a_decision() -> None:
     entry = UnreadableEntry("20260101T000000Z-000000000000", "manifest.invalid", "does not parse")
+    catalog = replace(catalog_of(*daily_snapshots("2026-08-18", "2026-08-20")), unreadable=(entry,))
 
-    plan = decided("last=1", replace(catalog_of(*written("18..20")), unreadable=(entry,)))
+    plan = decide_retention(catalog, KEEP_ONE, now=NOW)
 
-    assert (plan.unreadable, len(plan.decisions)) == ((entry,), 3)
+    assert plan.unreadable == (entry,)
+    assert len(plan.decisions) == 3
 
 
 def test_freed_bytes_count_data_and_companions() -> None:
-    old = changed(snapshot(at("19"), stored=b"x" * 100), companions=companions(size_bytes=40))
+    old = with_manifest(snapshot("2026-08-19", stored=b"x" * 100), companions=companions_facts(size_bytes=40))
 
-    assert decided("last=1", catalog_of(old, snapshot(NOW, stored=b"x" * 7))).freed_bytes == 140
-
-
-def unsigned(*found: Snapshot) -> tuple[Snapshot, ...]:
-    return tuple(replace(each, signature=UNSIGNED) for each in catalog_of(*found).snapshots)
+    assert decide(KEEP_ONE, old, snapshot(NOW, stored=b"x" * 7)).freed_bytes == 140
 
 
-def test_snapshots_from_before_signing_grow_old_as_before() -> None:
-    """They are counted together with those that are signed, and go when these have taken their place."""
-    before = unsigned(*written("13..17"))
-
-    plan = decided("daily=5", replace(catalog_of(*written("18..20")), unsigned=before))
-
-    assert ids(plan.removed) == ids(before[:3])
+def unsigned(*snapshots: Snapshot) -> tuple[Snapshot, ...]:
+    return tuple(replace(s, signature=UNSIGNED) for s in catalog_of(*snapshots).snapshots)
 
 
-@pytest.mark.parametrize("claim", ["2099-01-01", f"2025-01-01,revision={1 << 60}"])
-def test_nothing_unsigned_stays_for_ever_by_its_own_word(claim: str) -> None:
-    """A date to come or an impossible revision keeps one that we signed; anybody can write them."""
-    [strange] = unsigned(*written(claim))
-    arrived = (replace(strange, clock_lead=strange.manifest.taken_at - at("2025-01-01")),)
+def test_snapshots_from_before_signing_expire_as_signed_snapshots_replace_them() -> None:
+    older = unsigned(*daily_snapshots("2026-08-13", "2026-08-17"))
+    catalog = replace(catalog_of(*daily_snapshots("2026-08-18", "2026-08-20")), unsigned=older)
 
-    for newest, removed in (("2025-12-01", []), ("20", [strange.id])):
-        assert ids(decided("daily=1", replace(catalog_of(*written(newest)), unsigned=arrived)).removed) == removed
+    plan = decide_retention(catalog, RetentionPolicy(keep_daily=5), now=NOW)
+
+    assert ids(plan.removed) == ids(older[:3])
+
+
+@pytest.mark.parametrize(
+    "forged",
+    [
+        pytest.param(snapshot("2099-01-01"), id="future date"),
+        pytest.param(snapshot("2025-01-01", revision=1 << 60), id="huge revision"),
+    ],
+)
+def test_unsigned_manifest_cannot_keep_its_snapshot_forever(forged: Snapshot) -> None:
+    """These values protect a signed snapshot, but anyone with write access can put them in an unsigned manifest."""
+    uploaded_at = moment("2025-01-01")
+    untrusted = unsigned(replace(forged, clock_lead=forged.manifest.taken_at - uploaded_at))
+    same_year = replace(catalog_of(snapshot("2025-12-01")), unsigned=untrusted)
+    next_year = replace(catalog_of(snapshot("2026-08-20")), unsigned=untrusted)
+    policy = RetentionPolicy(keep_daily=1)
+
+    assert not decide_retention(same_year, policy, now=NOW).removed
+    assert ids(decide_retention(next_year, policy, now=NOW).removed) == [forged.id]
 
 
 states = st.sampled_from(["proven", "proven", "proven", "unproven", "damaged", "diverged", "inconclusive"])
@@ -194,13 +473,15 @@ policies = st.builds(
 
 @settings(max_examples=2 * settings.default.max_examples)
 @given(catalogs(), policies)
-def test_whatever_the_policy_what_a_recovery_needs_stays(catalog: Catalog, policy: RetentionPolicy) -> None:
-    """So do pinned and foreign ones; each is decided once, with a reason, and a second prune removes nothing."""
+def test_every_policy_keeps_restore_points_pins_and_foreign_snapshots(
+    catalog: Catalog, policy: RetentionPolicy
+) -> None:
+    """Every snapshot also gets exactly one decision with a reason, and a second run removes nothing."""
     plan = decide_retention(catalog, policy, now=NOW)
 
     ours = [s for s in catalog.snapshots if s.manifest.cluster == "prod"]
-    proven = [s for s in ours if s.is_verified and s.taken_at <= NOW + MAX_CLOCK_SKEW]
-    assert set(ids(proven[-max(1, policy.min_restore_points) :])) <= set(ids(plan.kept))
+    verified = [s for s in ours if s.is_verified and s.taken_at <= NOW + MAX_CLOCK_SKEW]
+    assert set(ids(verified[-max(1, policy.min_restore_points) :])) <= set(ids(plan.kept))
     assert all(d.snapshot.pin is None and d.snapshot in ours for d in plan.removed)
     assert ids(plan.decisions) == ids(catalog.snapshots)
     assert all(decision.reasons for decision in plan.decisions)
@@ -211,7 +492,7 @@ def test_whatever_the_policy_what_a_recovery_needs_stays(catalog: Catalog, polic
 def test_a_larger_policy_never_removes_more(
     catalog: Catalog, policy: RetentionPolicy, addition: RetentionPolicy
 ) -> None:
-    names = [each.name for each in fields(policy) if isinstance(getattr(policy, each.name), int)]
+    names = [item.name for item in fields(policy) if isinstance(getattr(policy, item.name), int)]
     within = max(filter(None, (policy.keep_within, addition.keep_within)), default=policy.keep_within)
     larger = replace(policy, keep_within=within, **{n: getattr(policy, n) + getattr(addition, n) for n in names})
 
@@ -222,55 +503,55 @@ def test_a_larger_policy_never_removes_more(
 
 
 @given(catalogs(), policies, st.integers(0, 24))
-def test_a_pin_never_costs_another_snapshot(catalog: Catalog, policy: RetentionPolicy, place: int) -> None:
-    if place >= len(catalog.snapshots):
+def test_pin_does_not_affect_other_snapshots(catalog: Catalog, policy: RetentionPolicy, index: int) -> None:
+    if index >= len(catalog.snapshots):
         return
     pin = snapshot(NOW, pinned=True).pin
-    pinned = [replace(s, pin=pin) if n == place else s for n, s in enumerate(catalog.snapshots)]
+    pinned = [replace(s, pin=pin) if n == index else s for n, s in enumerate(catalog.snapshots)]
 
     before = decide_retention(catalog, policy, now=NOW)
     after = decide_retention(catalog_of(*pinned), policy, now=NOW)
 
-    assert {d.id for d in before.kept} | {pinned[place].id} == {d.id for d in after.kept}
+    assert {d.id for d in before.kept} | {pinned[index].id} == {d.id for d in after.kept}
 
 
 @given(catalogs(), policies, st.datetimes(timezones=st.just(UTC), min_value=NOW.replace(tzinfo=None)))
-def test_a_clock_ahead_removes_at_most_what_lay_in_the_future(
+def test_current_time_is_irrelevant_if_no_snapshot_is_in_the_future(
     catalog: Catalog, policy: RetentionPolicy, later: datetime
 ) -> None:
-    """Without snapshots of the future, the present time changes nothing."""
     past = catalog_of(*(s for s in catalog.snapshots if s.taken_at <= NOW))
 
     assert ids(decide_retention(past, policy, now=later).kept) == ids(decide_retention(past, policy, now=NOW).kept)
 
 
 @given(catalogs(), catalogs(), policies)
-def test_what_nobody_vouches_for_removes_nothing_that_is_signed(
-    catalog: Catalog, strange: Catalog, policy: RetentionPolicy
+def test_unsigned_snapshots_do_not_affect_signed_snapshots(
+    catalog: Catalog, untrusted: Catalog, policy: RetentionPolicy
 ) -> None:
-    """Whoever can write to the store can put any number of snapshots beside ours, of any time."""
-    known = {each.id for each in catalog.snapshots}
-    others = unsigned(*(each for each in strange.snapshots if each.id not in known))
+    """Anyone with write access to the store can add any number of snapshots with any dates."""
+    known = {item.id for item in catalog.snapshots}
+    others = unsigned(*(item for item in untrusted.snapshots if item.id not in known))
 
     alone = decide_retention(catalog, policy, now=NOW)
-    beside = decide_retention(replace(catalog, unsigned=others), policy, now=NOW)
+    combined = decide_retention(replace(catalog, unsigned=others), policy, now=NOW)
 
-    assert tuple(each for each in beside.decisions if each.id in known) == alone.decisions
-    assert len(beside.decisions) == len(known) + len(others)
+    assert tuple(item for item in combined.decisions if item.id in known) == alone.decisions
+    assert len(combined.decisions) == len(known) + len(others)
 
 
 MONTH = catalog_of(*(snapshot(NOW - number * DAY) for number in range(30)))
-OLD = tuple(str(each.id) for each in MONTH.snapshots[:20])
+OLD_IDS = tuple(str(item.id) for item in MONTH.snapshots[:20])
 
 
-def lived(policy: RetentionPolicy) -> int:
-    """Take a snapshot and prune on every day, until none of the old ones is left; return the number of days."""
-    catalog, days = MONTH, 0
-    while any(str(each.id) in OLD for each in catalog.snapshots):
+def simulate_days_until_removal(policy: RetentionPolicy) -> int:
+    """Take a snapshot and prune daily, and return the number of days until all of OLD_IDS are removed."""
+    catalog = MONTH
+    days = 0
+    while any(str(item.id) in OLD_IDS for item in catalog.snapshots):
         days += 1
         now = NOW + days * DAY
         grown = Catalog("prod", (*catalog.snapshots, snapshot(now)))
-        catalog = Catalog("prod", tuple(each.snapshot for each in decide_retention(grown, policy, now=now).kept))
+        catalog = Catalog("prod", tuple(item.snapshot for item in decide_retention(grown, policy, now=now).kept))
     return days
 
 
@@ -286,40 +567,40 @@ def lived(policy: RetentionPolicy) -> int:
     ],
     ids=["last", "daily", "weekly", "monthly", "within", "hourly"],
 )
-def test_day_is_that_on_which_retention_removes_the_last(policy: RetentionPolicy) -> None:
-    stay = forecast_retention(MONTH, OLD, policy, now=NOW, interval=DAY)
+def test_forecast_matches_a_simulation(policy: RetentionPolicy) -> None:
+    forecast = forecast_retention(MONTH, OLD_IDS, policy, now=NOW, interval=DAY)
 
-    assert abs((stay.until - NOW).days - lived(policy)) <= 1
+    assert abs((forecast.until - NOW).days - simulate_days_until_removal(policy)) <= 1
 
 
-def test_what_stays_for_good_has_its_reason() -> None:
-    """A pin, no policy, or the last drill: the key is needed until somebody does something about it."""
+def test_forecast_explains_why_a_snapshot_never_expires() -> None:
+    """The snapshot's key is required until the user takes action."""
     first, *others = MONTH.snapshots
     drilled = replace(MONTH, snapshots=(with_proof(first, VerificationLevel.RESTORABLE, at=NOW), *others))
 
-    for catalog, policy, why in (
+    for catalog, policy, reason in (
         (drilled, RetentionPolicy(keep_last=1), "the latest successful drill"),
         (MONTH, RetentionPolicy(), "no retention policy is configured"),
     ):
-        stay = forecast_retention(catalog, OLD, policy, now=NOW, interval=DAY)
-        assert stay.until is None
-        assert why in stay.reason
+        forecast = forecast_retention(catalog, OLD_IDS, policy, now=NOW, interval=DAY)
+        assert forecast.until is None
+        assert reason in forecast.reason
 
 
-def test_without_a_schedule_nothing_is_foretold() -> None:
-    """Nor where nothing is proven."""
+def test_no_forecast_without_a_schedule_or_a_verified_snapshot() -> None:
     policy = RetentionPolicy(keep_last=1)
 
-    assert forecast_retention(MONTH, OLD, policy, now=NOW, interval=None) is None
+    assert forecast_retention(MONTH, OLD_IDS, policy, now=NOW, interval=None) is None
     assert forecast_retention(catalog_of(), (), policy, now=NOW, interval=DAY) is None
 
 
-def test_a_snapshot_that_the_log_needs_stays_for_as_long_as_the_log() -> None:
-    """Retention of snapshots alone would remove it tomorrow."""
-    base, second = MONTH.snapshots[-1], int(NOW.timestamp())
+def test_forecast_keeps_a_base_snapshot_as_long_as_its_change_log() -> None:
+    base = MONTH.snapshots[-1]
+    second = int(NOW.timestamp())
     name = SegmentName(second + 1, second + 3600, NOW, NOW + HOUR)
-    log, policy = RetainedLog(ChangeLog.of([Segment(base.id, name, 1000)]), 7 * DAY), RetentionPolicy(keep_last=1)
+    log = RetainedLog(ChangeLog.of([Segment(base.id, name, 1000)]), 7 * DAY)
+    policy = RetentionPolicy(keep_last=1)
 
     for changes, days in ((None, 1), (log, 8)):
-        stay = forecast_retention(MONTH, [str(base.id)], policy, now=NOW, interval=DAY, changes=changes)
-        assert (stay.until - NOW).days == days
+        forecast = forecast_retention(MONTH, [str(base.id)], policy, now=NOW, interval=DAY, changes=changes)
+        assert (forecast.until - NOW).days == days

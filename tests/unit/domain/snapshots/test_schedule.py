@@ -1,4 +1,4 @@
-"""The schedule has cron's meaning, survives clock changes, and takes its state from the store; so do its triggers."""
+"""Schedules and their triggers: cron semantics, daylight saving time (DST), missed slots, jitter and retries."""
 
 from __future__ import annotations
 
@@ -16,10 +16,6 @@ from fakes.catalog import moment
 MINUTE = timedelta(minutes=1)
 
 
-def at(text: str) -> datetime:
-    return moment(f"2026-{text}")
-
-
 def schedule(fields: str, zone: str = "UTC", jitter: int = 0, name: str = "prod") -> CronSchedule:
     return CronSchedule(fields=fields, time_zone=zone, name=name, jitter=jitter * MINUTE)
 
@@ -31,8 +27,9 @@ def fire_times(trigger: CronSlotTrigger | StaggeredTrigger, start: datetime, cou
     return fired
 
 
-HOURLY, NIGHTLY = schedule("0 * * * *"), schedule("30 2 * * *", "Europe/Berlin")
-MONDAY = "11-16T12:00"
+HOURLY = schedule("0 * * * *")
+NIGHTLY = schedule("30 2 * * *", "Europe/Berlin")
+MONDAY = "2026-11-16 12:00"
 
 
 @pytest.mark.parametrize(
@@ -41,64 +38,78 @@ MONDAY = "11-16T12:00"
         pytest.param(
             schedule("0 0 * * 0"),
             MONDAY,
-            "11-22T00:00 11-29T00:00",
-            id="0 is Sunday, which APScheduler takes for Monday",
+            ["2026-11-22 00:00", "2026-11-29 00:00"],
+            id="0 is Sunday, unlike in APScheduler",
         ),
-        pytest.param(schedule("0 0 * * 7"), MONDAY, "11-22T00:00 11-29T00:00", id="so is 7"),
+        pytest.param(schedule("0 0 * * 7"), MONDAY, ["2026-11-22 00:00", "2026-11-29 00:00"], id="7 is also Sunday"),
         pytest.param(
             schedule("0 0 * * 1-5"),
             MONDAY,
-            "11-17T00:00 11-18T00:00 11-19T00:00 11-20T00:00 11-23T00:00",
+            ["2026-11-17 00:00", "2026-11-18 00:00", "2026-11-19 00:00", "2026-11-20 00:00", "2026-11-23 00:00"],
             id="working days",
         ),
         pytest.param(
-            schedule("0 0 20 * 0"), MONDAY, "11-20T00:00 11-22T00:00 11-29T00:00", id="day of the month or of the week"
+            schedule("0 0 20 * 0"),
+            MONDAY,
+            ["2026-11-20 00:00", "2026-11-22 00:00", "2026-11-29 00:00"],
+            id="day of the month or of the week",
         ),
         pytest.param(
             NIGHTLY,
-            "10-24T12:00",
-            "10-25T00:30 10-26T01:30 10-27T01:30",
-            id="one that comes twice in autumn fires once",
+            "2026-10-24 12:00",
+            ["2026-10-25 00:30", "2026-10-26 01:30", "2026-10-27 01:30"],
+            id="time that repeats in autumn fires once",
         ),
-        pytest.param(NIGHTLY, "03-28T12:00", "03-29T01:00 03-30T00:30", id="one that is skipped in spring fires"),
+        pytest.param(
+            NIGHTLY,
+            "2026-03-28 12:00",
+            ["2026-03-29 01:00", "2026-03-30 00:30"],
+            id="time that is skipped in spring still fires",
+        ),
         pytest.param(
             schedule("*/30 * * * *", "Europe/Berlin"),
-            "10-24T23:20",
-            "10-24T23:30 10-25T00:00 10-25T00:30 10-25T01:00 10-25T01:30 10-25T02:00",
-            id="wildcards run through both hours",
+            "2026-10-24 23:20",
+            [
+                "2026-10-24 23:30",
+                "2026-10-25 00:00",
+                "2026-10-25 00:30",
+                "2026-10-25 01:00",
+                "2026-10-25 01:30",
+                "2026-10-25 02:00",
+            ],
+            id="wildcard fires in both repeated hours",
         ),
     ],
 )
-def test_slots_in_utc(cron: CronSchedule, start: str, slots: str) -> None:
-    expected = [at(slot) for slot in slots.split()]
+def test_slots_in_utc(cron: CronSchedule, start: str, slots: list[str]) -> None:
+    expected = [moment(slot) for slot in slots]
 
-    assert [cron.next_after(each) for each in (at(start), *expected[:-1])] == expected
-    assert fire_times(CronSlotTrigger(cron), at(start), len(expected)) == expected
+    assert [cron.next_after(time) for time in (moment(start), *expected[:-1])] == expected
+    assert fire_times(CronSlotTrigger(cron), moment(start), len(expected)) == expected
 
 
 @given(st.datetimes(min_value=datetime(2026, 1, 1), max_value=datetime(2027, 1, 1), timezones=st.just(UTC)))
-def test_the_last_slot_and_the_next_slot_are_neighbours(moment: datetime) -> None:
-    """Looking back and looking ahead agree at every moment of a year, both clock changes included."""
+def test_previous_and_next_slots_are_adjacent(now: datetime) -> None:
     quarter = schedule("*/15 1-4 * * *", "Europe/Berlin")
 
-    last = quarter.last_at_or_before(moment)
+    last = quarter.last_at_or_before(now)
 
-    assert last <= moment < quarter.next_after(moment)
-    assert quarter.next_after(last) == quarter.next_after(moment)
+    assert last <= now < quarter.next_after(now)
+    assert quarter.next_after(last) == quarter.next_after(now)
 
 
 @pytest.mark.parametrize(
     ("cron", "near"),
     [
-        (NIGHTLY, "10-24T22:00"),
-        (NIGHTLY, "03-28T22:00"),
-        (schedule("30 1 * * *", "America/New_York"), "11-01T04:00"),
-        (schedule("30 2 * * *", "Africa/Casablanca"), "02-14T23:00"),
-        (schedule("*/10 * * * *", "Australia/Lord_Howe"), "04-04T13:00"),
+        (NIGHTLY, "2026-10-24 22:00"),
+        (NIGHTLY, "2026-03-28 22:00"),
+        (schedule("30 1 * * *", "America/New_York"), "2026-11-01 04:00"),
+        (schedule("30 2 * * *", "Africa/Casablanca"), "2026-02-14 23:00"),
+        (schedule("*/10 * * * *", "Australia/Lord_Howe"), "2026-04-04 13:00"),
     ],
 )
-def test_slots_are_neighbours_over_every_change_of_the_clock(cron: CronSchedule, near: str) -> None:
-    for now in (at(near) + timedelta(minutes=5 * n, seconds=13) for n in range(84)):
+def test_slots_are_adjacent_across_dst_changes(cron: CronSchedule, near: str) -> None:
+    for now in (moment(near) + timedelta(minutes=5 * n, seconds=13) for n in range(84)):
         last = cron.last_at_or_before(now)
         assert last <= now < cron.next_after(now) == cron.next_after(last)
 
@@ -106,41 +117,45 @@ def test_slots_are_neighbours_over_every_change_of_the_clock(cron: CronSchedule,
 @pytest.mark.parametrize(
     ("newest", "slot", "is_due"),
     [
-        pytest.param(at("11-22T03:00:20"), "11-22T04:00", False, id="a fulfilled slot is not repeated"),
-        pytest.param(at("11-21T22:00:05"), "11-22T03:00", True, id="missed slots are made up for once"),
-        pytest.param(None, "11-22T03:00", True, id="an empty store is due at once"),
-        pytest.param(moment("2031-01-01"), "11-22T04:00", False, id="a snapshot from the future stops nothing"),
+        pytest.param(moment("2026-11-22 03:00:20"), "2026-11-22 04:00", False, id="a fulfilled slot is not repeated"),
+        pytest.param(moment("2026-11-21 22:00:05"), "2026-11-22 03:00", True, id="missed slots cause one catch-up run"),
+        pytest.param(None, "2026-11-22 03:00", True, id="an empty store is due immediately"),
+        pytest.param(
+            moment("2031-01-01"), "2026-11-22 04:00", False, id="a future snapshot does not block the next slot"
+        ),
     ],
 )
 def test_next_run_at_ten_past_three(newest: datetime | None, slot: str, is_due: bool) -> None:
-    run = next_run(HOURLY, newest_taken_at=newest, now=at("11-22T03:10"))
+    run = next_run(HOURLY, newest_taken_at=newest, now=moment("2026-11-22 03:10"))
 
-    assert (run.slot, run.is_due(at("11-22T03:10"))) == (at(slot), is_due)
+    assert run.slot == moment(slot)
+    assert run.is_due(moment("2026-11-22 03:10")) == is_due
 
 
-def test_fulfilled_slot_is_not_repeated_in_the_hour_that_comes_twice() -> None:
-    """A look between 2:00 and 2:30 of the second time would find the first 2:30 still to come, and due."""
-    looks = [at("10-25T00:31") + minute * MINUTE for minute in range(0, 90, 7)]
+def test_fulfilled_slot_is_not_repeated_when_dst_ends() -> None:
+    """During the second 2:00 to 2:30, a comparison of local times would treat the 2:30 slot as upcoming."""
+    check_times = [moment("2026-10-25 00:31") + minute * MINUTE for minute in range(0, 90, 7)]
 
-    slots = {next_run(NIGHTLY, newest_taken_at=at("10-25T00:30:20"), now=now).slot for now in looks}
+    slots = {next_run(NIGHTLY, newest_taken_at=moment("2026-10-25 00:30:20"), now=now).slot for now in check_times}
 
-    assert slots == {at("10-26T01:30")}
+    assert slots == {moment("2026-10-26 01:30")}
 
 
 def test_jitter_is_bounded_stable_and_different_per_cluster() -> None:
-    slot = at("11-22T03:00")
+    slot = moment("2026-11-22 03:00")
     *delays, again = (schedule("0 * * * *", jitter=5, name=f"c{n}").start_of(slot) - slot for n in (*range(50), 7))
 
     assert all(timedelta(0) <= delay < 5 * MINUTE for delay in delays)
-    assert (len(set(delays)), again) == (50, delays[7])
+    assert len(set(delays)) == 50
+    assert again == delays[7]
 
 
 def test_longest_gap_of_working_days_is_the_weekend() -> None:
-    assert schedule("0 3 * * 1-5").longest_gap(at(MONDAY)) == timedelta(days=3)
+    assert schedule("0 3 * * 1-5").longest_gap(moment(MONDAY)) == timedelta(days=3)
 
 
 def test_retries_double_and_stay_below_half_a_gap() -> None:
-    """A daily snapshot that fails is tried again within minutes, a minutely one does not pile up."""
+    """A daily snapshot is retried within minutes, and retries of a frequent schedule do not overlap the next slot."""
     daily = [retry_delay(failures=n, gap=timedelta(days=1)) for n in range(1, 8)]
 
     assert daily[:4] == [timedelta(minutes=m) for m in (1, 2, 4, 8)]
@@ -148,29 +163,29 @@ def test_retries_double_and_stay_below_half_a_gap() -> None:
     assert retry_delay(failures=9, gap=timedelta(minutes=2)) == timedelta(minutes=1)
 
 
-def test_every_slot_fires_once_with_a_jitter_that_reaches_into_the_next() -> None:
+def test_every_slot_fires_once_with_a_jitter_of_almost_the_interval() -> None:
     cron = schedule("*/10 * * * *", jitter=9)
 
-    fired = fire_times(CronSlotTrigger(cron), at(MONDAY), 50)
+    fired = fire_times(CronSlotTrigger(cron), moment(MONDAY), 50)
 
-    slots = [cron.last_at_or_before(each) for each in fired]
+    slots = [cron.last_at_or_before(time) for time in fired]
     assert fired == [cron.start_of(slot) for slot in slots]
     assert {later - earlier for earlier, later in itertools.pairwise(slots)} == {10 * MINUTE}
 
 
-def test_rounds_of_many_clusters_are_spread_over_the_period() -> None:
-    """Fifty clusters are looked at evenly, not at one instant; no tenth of the period has more than a fifth of them."""
-    start, period = datetime(2026, 11, 18, tzinfo=UTC), timedelta(seconds=30)
+def test_staggers_many_clusters_over_the_period() -> None:
+    """No tenth of the period contains more than a fifth of the clusters."""
+    start = datetime(2026, 11, 18, tzinfo=UTC)
+    period = timedelta(seconds=30)
 
     first = [StaggeredTrigger(period, name=f"c{n}/health").get_next_fire_time(None, start) for n in range(50)]
 
-    tenths = [int((moment - start) / period * 10) for moment in first]
-    assert all(start < moment <= start + period for moment in first)
+    tenths = [int((fire_time - start) / period * 10) for fire_time in first]
+    assert all(start < fire_time <= start + period for fire_time in first)
     assert max(tenths.count(tenth) for tenth in range(10)) <= 10
 
 
-def test_round_comes_once_in_each_period_also_after_a_first_look_out_of_turn() -> None:
-    """And at the same place after a restart."""
+def test_staggered_trigger_fires_once_per_period_and_keeps_its_offset() -> None:
     trigger = StaggeredTrigger(timedelta(seconds=30), name="prod/health")
     start = datetime(2026, 11, 18, 3, 0, 7, 123456, tzinfo=UTC)
 
@@ -181,13 +196,14 @@ def test_round_comes_once_in_each_period_also_after_a_first_look_out_of_turn() -
     assert restarted[0] in fired
 
 
-def test_nothing_that_was_missed_is_worked_off() -> None:
-    """A clock that jumps from 1970 to now would make APScheduler list every round of half a century."""
-    steady = StaggeredTrigger(timedelta(seconds=30), name="prod/health")
+def test_triggers_skip_missed_runs() -> None:
+    """Otherwise, a clock jump from 1970 to today would make APScheduler enumerate half a century of runs."""
+    staggered = StaggeredTrigger(timedelta(seconds=30), name="prod/health")
     cron = CronSlotTrigger(CronSchedule("0 * * * *", "UTC", "prod"))
-    long_ago, now = datetime(1970, 1, 2, tzinfo=UTC), datetime(2026, 11, 18, 3, 5, tzinfo=UTC)
+    long_ago = datetime(1970, 1, 2, tzinfo=UTC)
+    now = datetime(2026, 11, 18, 3, 5, tzinfo=UTC)
 
-    moments = [trigger.get_next_fire_time(long_ago, now) for trigger in (steady, cron)]
+    next_times = [trigger.get_next_fire_time(long_ago, now) for trigger in (staggered, cron)]
 
-    assert now < moments[0] <= now + timedelta(seconds=30)
-    assert moments[1] == datetime(2026, 11, 18, 4, tzinfo=UTC)
+    assert now < next_times[0] <= now + timedelta(seconds=30)
+    assert next_times[1] == datetime(2026, 11, 18, 4, tzinfo=UTC)

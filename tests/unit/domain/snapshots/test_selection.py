@@ -1,8 +1,4 @@
-"""Which snapshot somebody means, what they are told when there is none, and times as people write and say them.
-
-A row is a store (fakes/shorthand.py), what is asked (text as it is typed, a revision, or `at TIME`), and the answer.
-Snapshots are named by their place in the store.
-"""
+"""Selecting a snapshot by ID, keyword, time or revision, and parsing the times that users enter."""
 
 from __future__ import annotations
 
@@ -15,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry
+from etcd_dr.domain.snapshots.catalog import Catalog, UncommittedEntry, UnreadableEntry
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
     AtTime,
@@ -26,6 +22,7 @@ from etcd_dr.domain.snapshots.selection import (
     select,
     trust_snapshots,
 )
+from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.errors import (
     EtcdDrError,
     ManifestInvalid,
@@ -37,160 +34,211 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
-from fakes.catalog import catalog_of, moment, signed, snapshot, trusting_catalog
-from fakes.shorthand import at, written
-from rows import rows
-
-THREE = (
-    "18,token=9f2c41d07b6a,revision=100 19,token=9f2caaaaaaaa,revision=200 20,token=0123456789ab,revision=300,damaged"
+from fakes.catalog import (
+    State,
+    catalog_of,
+    moment,
+    signed,
+    snapshot,
+    trusting_catalog,
 )
-RAISED = "19,revision=52,entries=60 20,revision=1000080,entries=33"
-# Restored by hand from the second snapshot, it counts on from there: what came before that was written once.
-TWICE = (
-    "17,revision=100,entries=110 18,revision=200,entries=215 19,revision=300,entries=320 20,revision=310,entries=125"
-)
-BY_TIME = ("20260818T000000Z-9f2c41d07b6a", "20260818", "20260818T000000Z-9", "20260818t00")
-BOTH_IDS = {"under the same id": TWICE, "under another id": f"{TWICE},cluster_id=cdf818194e3a8c32"}
 
+OLD = snapshot("2026-08-18", token="9f2c41d07b6a", revision=100)
+MIDDLE = snapshot("2026-08-19", token="9f2caaaaaaaa", revision=200)
+NEWEST_DAMAGED = snapshot("2026-08-20", token="0123456789ab", revision=300, state="damaged")
+CATALOG = catalog_of(OLD, MIDDLE, NEWEST_DAMAGED)
 
-def asked(question: str | int) -> Selector:
-    if isinstance(question, int):
-        return AtRevision(question)
-    return AtTime(at(question[3:])) if question.startswith("at ") else parse_selector(question)
-
-
-# Store, question, which one, and whether it is the very time or revision.
-FOUND = [
-    *[
-        pytest.param(THREE, text, 0, True, id=f"an id, or how its time or token begins: {text}")
-        for text in (*BY_TIME, "9f2c41d07b6a", "9f2c4", "9F2C4", "  9f2c4  ")
-    ],
-    pytest.param(THREE, "latest", 2, True, id="latest is the newest whatever its state"),
-    pytest.param(THREE, "latest-verified", 1, True, id="latest-verified passes over a damaged one"),
-    pytest.param("19 20,lost", "latest-verified", 0, True, id="latest-verified passes over one whose data is gone"),
-    pytest.param("19 20,cut", "latest-verified", 0, True, id="latest-verified passes over one whose data is cut off"),
-    pytest.param(THREE, "at 19", 1, True, id="the very time"),
-    pytest.param(THREE, "at 19T23:59:59", 1, False, id="never one from after the time"),
-    pytest.param(THREE, "at 18T23:59:59", 0, False, id="a second before the middle one"),
-    pytest.param(THREE, "at 2030-01-01", 2, False, id="a time after all"),
-    pytest.param(THREE, 200, 1, True, id="the very revision"),
-    pytest.param(THREE, 300, 2, True, id="the very revision of the newest"),
-    pytest.param(THREE, 299, 1, False, id="never one from above the revision"),
-    pytest.param(THREE, 9999, 2, False, id="a revision above all"),
-    pytest.param(
-        "19,revision=7 20,revision=7", 7, 1, True, id="of two with one revision the later, which has the later leases"
-    ),
-    pytest.param(RAISED, 500_000, 0, False, id="a revision that a recovery skipped"),
-    *[
-        pytest.param(
-            store,
-            revision,
-            which,
-            is_exact,
-            id=f"revision {revision} was written once, never in the abandoned history, {how}",
-        )
-        for how, store in BOTH_IDS.items()
-        for revision, which, is_exact in ((100, 0, True), (200, 1, True), (305, 1, False), (320, 3, False))
-    ],
-]
-# Store, question, the error, the snapshots that it names, and words of its next step.
-REFUSED = [
-    pytest.param(THREE, "9f2c", SnapshotAmbiguous, [0, 1], "", id="an ambiguous beginning lists its candidates"),
-    pytest.param(
-        THREE,
-        "20260819T040000Z",
-        SnapshotNotFound,
-        [1],
-        "snapshot list --cluster prod",
-        id="no match names what is alike",
-    ),
-    pytest.param(
-        "20,unproven",
-        "latest-verified",
-        SnapshotNotFound,
-        [0],
-        "snapshot verify",
-        id="an unproven one is worth a proof",
-    ),
-    pytest.param(
-        "20,damaged", "latest-verified", SnapshotNotFound, [0], "snapshot save", id="a damaged one is not worth a proof"
-    ),
-    pytest.param(THREE, "at 17T23:59:59", SnapshotNotFound, [0], "", id="a time before all names the oldest"),
-    pytest.param(THREE, 99, SnapshotNotFound, [0], "", id="a revision below all names the lowest"),
-    *[
-        pytest.param("", question, SnapshotNotFound, [], "", id=f"an empty store has no {question}")
-        for question in ("latest", "latest-verified", "9f2c", 9, "at 01")
-    ],
-]
-
-
-@pytest.mark.parametrize(("store", "question", "which", "is_exact"), FOUND)
-def test_snapshot_is_found(store: str, question: str | int, which: int, is_exact: bool) -> None:
-    catalog = catalog_of(*written(store))
-
-    selection = select(catalog, asked(question))
-
-    assert (selection.snapshot, selection.is_exact) == (catalog.snapshots[which], is_exact)
-
-
-@pytest.mark.parametrize(("store", "question", "kind", "named", "step"), REFUSED)
-def test_nothing_is_guessed(
-    store: str, question: str | int, kind: type[EtcdDrError], named: list[int], step: str
-) -> None:
-    snapshots = written(store)
-
-    with pytest.raises(kind) as caught:
-        select(catalog_of(*snapshots), asked(question))
-
-    assert type(caught.value) is kind
-    assert [place for place, each in enumerate(snapshots) if str(each.id) in str(caught.value)] == named
-    assert step in caught.value.next_step
-
-
-@rows("store", BOTH_IDS)
-@pytest.mark.parametrize(("revision", "days"), [(250, ["18", "20"]), (300, ["19", "20"])])
-def test_revision_of_two_histories_is_given_by_its_time(store: str, revision: int, days: list[str]) -> None:
-    with pytest.raises(RevisionAmbiguous) as refused:
-        select(catalog_of(*written(store)), AtRevision(revision))
-
-    assert re.findall(r"--at 2026-08-(\d\d)T00:00:00Z", refused.value.next_step) == days
-
-
-def test_note_says_how_far_off_it_is_and_what_was_assumed() -> None:
-    """The distance says nothing of writes where a recovery raised the revisions; who meant local time notices."""
-    raised = catalog_of(*written(RAISED))
-
-    assert (
-        select(raised, asked(500_000)).note == "the snapshot is at revision 52, before a recovery bumped the revision"
-    )
-    assert select(raised, asked(1_000_090)).note == "the snapshot is at revision 1000080, 10 revisions before 1000090"
-    assert "UTC" in select(raised, parse_time_selector("2026-08-19 04:00")).note
-
-
-OLD, MIDDLE, _ = written(THREE)
-CATALOG = catalog_of(OLD, MIDDLE)
+BEFORE_BUMP = snapshot("2026-08-19", revision=52, entries=60)
+AFTER_BUMP = snapshot("2026-08-20", revision=1_000_080, entries=33)
 
 
 @pytest.mark.parametrize(
-    ("code", "kind"),
+    "text",
+    [
+        "20260818T000000Z-9f2c41d07b6a",
+        "20260818",
+        "20260818T000000Z-9",
+        "20260818t00",
+        "9f2c41d07b6a",
+        "9f2c4",
+        "9F2C4",
+        "  9f2c4  ",
+    ],
+)
+def test_selects_by_a_prefix_of_the_id_or_token(text: str) -> None:
+    selection = select(CATALOG, parse_selector(text))
+
+    assert selection.snapshot == OLD
+    assert selection.is_exact
+
+
+@pytest.mark.parametrize(
+    ("selector", "expected", "is_exact"),
+    [
+        pytest.param(parse_selector("latest"), NEWEST_DAMAGED, True, id="latest includes damaged snapshots"),
+        pytest.param(parse_selector("latest-verified"), MIDDLE, True, id="latest-verified skips damaged snapshots"),
+        pytest.param(AtTime(moment("2026-08-19")), MIDDLE, True, id="exact time"),
+        pytest.param(AtTime(moment("2026-08-19 23:59:59")), MIDDLE, False, id="a second before the newest snapshot"),
+        pytest.param(AtTime(moment("2026-08-18 23:59:59")), OLD, False, id="a second before the middle snapshot"),
+        pytest.param(AtTime(moment("2030-01-01")), NEWEST_DAMAGED, False, id="time after all snapshots"),
+        pytest.param(AtRevision(200), MIDDLE, True, id="exact revision"),
+        pytest.param(AtRevision(300), NEWEST_DAMAGED, True, id="exact revision of the newest snapshot"),
+        pytest.param(AtRevision(299), MIDDLE, False, id="revision between snapshots"),
+        pytest.param(AtRevision(9999), NEWEST_DAMAGED, False, id="revision above all snapshots"),
+    ],
+)
+def test_selects_the_newest_matching_snapshot(selector: Selector, expected: Snapshot, is_exact: bool) -> None:
+    selection = select(CATALOG, selector)
+
+    assert selection.snapshot == expected
+    assert selection.is_exact == is_exact
+
+
+@pytest.mark.parametrize("presence", [DataPresence.MISSING, DataPresence.SIZE_DIFFERS])
+def test_latest_verified_skips_missing_or_truncated_data(presence: DataPresence) -> None:
+    intact = snapshot("2026-08-19")
+    catalog = catalog_of(intact, replace(snapshot("2026-08-20"), data=presence))
+
+    selection = select(catalog, parse_selector("latest-verified"))
+
+    assert selection.snapshot == intact
+    assert selection.is_exact
+
+
+def test_prefers_the_later_of_two_snapshots_with_the_same_revision() -> None:
+    """The later snapshot has the more recent leases."""
+    later = snapshot("2026-08-20", revision=7)
+
+    selection = select(catalog_of(snapshot("2026-08-19", revision=7), later), AtRevision(7))
+
+    assert selection.snapshot == later
+    assert selection.is_exact
+
+
+def test_revision_skipped_by_a_bump_selects_the_snapshot_before_the_recovery() -> None:
+    selection = select(catalog_of(BEFORE_BUMP, AFTER_BUMP), AtRevision(500_000))
+
+    assert selection.snapshot == BEFORE_BUMP
+    assert not selection.is_exact
+
+
+@pytest.mark.parametrize(
+    ("selector", "error_type", "suggested", "hint"),
+    [
+        pytest.param(parse_selector("9f2c"), SnapshotAmbiguous, [OLD, MIDDLE], "", id="ambiguous prefix"),
+        pytest.param(
+            parse_selector("20260819T040000Z"),
+            SnapshotNotFound,
+            [MIDDLE],
+            "snapshot list --cluster prod",
+            id="similar ID",
+        ),
+        pytest.param(AtTime(moment("2026-08-17 23:59:59")), SnapshotNotFound, [OLD], "", id="time is too early"),
+        pytest.param(AtRevision(99), SnapshotNotFound, [OLD], "", id="revision is too low"),
+    ],
+)
+def test_error_lists_the_closest_snapshots(
+    selector: Selector, error_type: type[EtcdDrError], suggested: list[Snapshot], hint: str
+) -> None:
+    with pytest.raises(error_type) as caught:
+        select(CATALOG, selector)
+
+    assert caught.type is error_type
+    assert [s for s in CATALOG.snapshots if str(s.id) in str(caught.value)] == suggested
+    assert hint in caught.value.next_step
+
+
+@pytest.mark.parametrize(("state", "hint"), [("unproven", "snapshot verify"), ("damaged", "snapshot save")])
+def test_error_explains_how_to_get_a_verified_snapshot(state: State, hint: str) -> None:
+    unusable = snapshot("2026-08-20", state=state)
+
+    with pytest.raises(SnapshotNotFound) as caught:
+        select(catalog_of(unusable), parse_selector("latest-verified"))
+
+    assert caught.type is SnapshotNotFound
+    assert str(unusable.id) in str(caught.value)
+    assert hint in caught.value.next_step
+
+
+@pytest.mark.parametrize(
+    "selector",
+    [Latest(), Latest(verified=True), parse_selector("9f2c"), AtRevision(9), AtTime(moment("2026-08-01"))],
+    ids=["latest", "latest-verified", "ID", "revision", "time"],
+)
+def test_nothing_matches_in_an_empty_store(selector: Selector) -> None:
+    with pytest.raises(SnapshotNotFound) as caught:
+        select(catalog_of(), selector)
+
+    assert caught.type is SnapshotNotFound
+
+
+@pytest.fixture(params=["9e2fa4cf38d7116f", "cdf818194e3a8c32"], ids=["same cluster ID", "new cluster ID"])
+def forked_catalog(request: pytest.FixtureRequest) -> Catalog:
+    """A cluster that was restored from revision 200 without a bump, so revisions 201 to 300 were written twice."""
+    return catalog_of(
+        snapshot("2026-08-17", revision=100, entries=110),
+        snapshot("2026-08-18", revision=200, entries=215),
+        snapshot("2026-08-19", revision=300, entries=320),
+        snapshot("2026-08-20", revision=310, entries=125, cluster_id=request.param),
+    )
+
+
+@pytest.mark.parametrize(
+    ("revision", "selected_revision", "is_exact"),
+    [(100, 100, True), (200, 200, True), (305, 200, False), (320, 310, False)],
+)
+def test_unambiguous_revision_never_selects_the_abandoned_history(
+    forked_catalog: Catalog, revision: int, selected_revision: int, is_exact: bool
+) -> None:
+    selection = select(forked_catalog, AtRevision(revision))
+
+    assert selection.snapshot.manifest.database.revision == selected_revision
+    assert selection.is_exact == is_exact
+
+
+@pytest.mark.parametrize(("revision", "days"), [(250, ["18", "20"]), (300, ["19", "20"])])
+def test_ambiguous_revision_suggests_a_time_per_history(
+    forked_catalog: Catalog, revision: int, days: list[str]
+) -> None:
+    with pytest.raises(RevisionAmbiguous) as caught:
+        select(forked_catalog, AtRevision(revision))
+
+    assert re.findall(r"--at 2026-08-(\d\d)T00:00:00Z", caught.value.next_step) == days
+
+
+def test_note_gives_the_revision_distance_and_the_assumed_time_zone() -> None:
+    """The distance is omitted across a revision bump, because it does not reflect a number of writes."""
+    catalog = catalog_of(BEFORE_BUMP, AFTER_BUMP)
+
+    within_bump = select(catalog, AtRevision(500_000))
+    after_bump = select(catalog, AtRevision(1_000_090))
+    without_zone = select(catalog, parse_time_selector("2026-08-19 04:00"))
+
+    assert within_bump.note == "the snapshot is at revision 52, before a recovery bumped the revision"
+    assert after_bump.note == "the snapshot is at revision 1000080, 10 revisions before 1000090"
+    assert "UTC" in without_zone.note
+
+
+@pytest.mark.parametrize(
+    ("code", "error_type"),
     [
         ("manifest.invalid", ManifestInvalid),
         ("manifest.version_unknown", ManifestVersionUnknown),
         ("store.denied", StoreError),
     ],
 )
-def test_unreadable_manifest_that_is_named_ends_in_its_own_error(code: str, kind: type[EtcdDrError]) -> None:
-    """Damage is no typing error: whoever types its id learns that it is there, and why it cannot be used."""
+def test_selecting_an_unreadable_snapshot_raises_the_read_error(code: str, error_type: type[EtcdDrError]) -> None:
+    """SnapshotNotFound would wrongly suggest a typo in the ID."""
     entry = UnreadableEntry("20260101T000000Z-aaaaaaaaaaaa", code, "does not parse")
 
     with pytest.raises(EtcdDrError, match="does not parse") as caught:
         select(replace(CATALOG, unreadable=(entry,)), parse_selector("20260101"))
 
-    assert type(caught.value) is kind
+    assert type(caught.value) is error_type
     assert ("delete --broken" in caught.value.next_step) is (code == "manifest.invalid")
 
 
-def test_a_folder_without_a_manifest_is_said_to_be_there() -> None:
+def test_reports_a_folder_without_a_manifest_as_incomplete() -> None:
     entry = UncommittedEntry("20260101T000000Z-aaaaaaaaaaaa", moment("2026-01-01"), 1, 9)
 
     with pytest.raises(SnapshotNotFound, match="is incomplete"):
@@ -198,50 +246,49 @@ def test_a_folder_without_a_manifest_is_said_to_be_there() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "   ", "9f2", "yesterday", "latest-proven", "../../etc", "9f2c*", "x" * 500])
-def test_what_can_be_no_selector_is_a_usage_error(text: str) -> None:
+def test_rejects_an_invalid_selector(text: str) -> None:
     with pytest.raises(UsageError):
         parse_selector(text)
 
 
-PLANTED = snapshot("2026-08-20 04:00", token="9f2c41d0ffff", revision=400)
-TRUSTING = trusting_catalog(signed(OLD), signed(MIDDLE), PLANTED)
+FORGED = snapshot("2026-08-20 04:00", token="9f2c41d0ffff", revision=400)
+CATALOG_WITH_FORGERY = trusting_catalog(signed(OLD), signed(MIDDLE), FORGED)
 
 
 @pytest.mark.parametrize("text", ["latest", "latest-verified", "9f2c41d0"])
-def test_nothing_but_its_own_id_means_a_snapshot_that_nobody_vouches_for(text: str) -> None:
-    """Whoever can write to the store can make the newest one, and one whose id begins like ours."""
-    selection = select(TRUSTING, parse_selector(text))
+def test_keywords_and_shared_prefixes_skip_an_unsigned_snapshot(text: str) -> None:
+    """Anyone with write access to the store can add a newer snapshot, or a snapshot with a similar ID."""
+    selection = select(CATALOG_WITH_FORGERY, parse_selector(text))
 
     assert selection.snapshot.signature.is_acceptable
     assert ("skipped 1 newer snapshot" in selection.note) is text.startswith("latest")
 
 
-def test_one_that_is_named_is_found_to_look_and_refused_to_whoever_would_use_it() -> None:
-    """The refusal has both ways on: to vouch for it, and to trust it this once."""
-    which = parse_selector(str(PLANTED.id))
+def test_unsigned_snapshot_can_be_inspected_but_not_used_until_trusted() -> None:
+    selector = parse_selector(str(FORGED.id))
 
-    assert select(TRUSTING, which, uses_content=False).snapshot.id == PLANTED.id
+    assert select(CATALOG_WITH_FORGERY, selector, uses_content=False).snapshot.id == FORGED.id
     with pytest.raises(SnapshotNotVouched) as caught:
-        select(TRUSTING, which)
-    assert f"etcd-dr snapshot sign --cluster prod {PLANTED.id}" in caught.value.next_step
-    assert f"--trust-unsigned {PLANTED.id}" in caught.value.next_step
+        select(CATALOG_WITH_FORGERY, selector)
+    assert f"etcd-dr snapshot sign --cluster prod {FORGED.id}" in caught.value.next_step
+    assert f"--trust-unsigned {FORGED.id}" in caught.value.next_step
     with pytest.raises(SnapshotNotVouched) as in_a_request:
-        select(TRUSTING, which, has_options=False)
+        select(CATALOG_WITH_FORGERY, selector, has_options=False)
     assert "--trust-unsigned" not in in_a_request.value.next_step
-    assert select(trust_snapshots(TRUSTING, [str(PLANTED.id)]), which).snapshot.id == PLANTED.id
+    assert select(trust_snapshots(CATALOG_WITH_FORGERY, [str(FORGED.id)]), selector).snapshot.id == FORGED.id
 
 
-def test_a_word_trusts_nothing() -> None:
-    """It would trust what nobody has seen."""
+def test_cannot_trust_a_snapshot_by_keyword() -> None:
+    """The keyword could match a snapshot that the user has never inspected."""
     with pytest.raises(UsageError):
-        trust_snapshots(TRUSTING, ["latest"])
+        trust_snapshots(CATALOG_WITH_FORGERY, ["latest"])
 
 
 @pytest.mark.parametrize(
     "selector", [Latest(), Latest(verified=True), AtRevision(400), parse_time_selector("2026-08-21")]
 )
-def test_where_nobody_vouches_for_any_the_way_on_is_to_sign(selector: Selector) -> None:
-    """That there is no snapshot would be wrong, and frightening."""
+def test_suggests_signing_if_all_snapshots_are_unsigned(selector: Selector) -> None:
+    """Reporting an empty store would be wrong and alarming."""
     with pytest.raises(SnapshotNotFound) as caught:
         select(trusting_catalog(OLD, MIDDLE), selector)
 
@@ -268,7 +315,7 @@ NOW = datetime(2026, 12, 22, 10, 0, tzinfo=UTC)
         ("20.08.2026", "2026-08-20 00:00", "midnight UTC"),
     ],
 )
-def test_times_are_read_as_people_write_them(text: str, expected: str, assumption: str) -> None:
+def test_parses_absolute_times(text: str, expected: str, assumption: str) -> None:
     assert parse_time_selector(text) == AtTime(moment(expected), assumption)
 
 
@@ -296,7 +343,7 @@ def test_times_are_read_as_people_write_them(text: str, expected: str, assumptio
         ("Tue Dec 22 07:16:22 UTC 2026", "2026-12-22T07:16:22Z", ""),
     ],
 )
-def test_time_is_seen_from_now(text: str, expected: str, assumption: str) -> None:
+def test_parses_times_relative_to_now(text: str, expected: str, assumption: str) -> None:
     assert parse_time_selector(text, now=NOW) == AtTime(moment(expected), assumption)
 
 
@@ -307,7 +354,7 @@ def test_time_is_seen_from_now(text: str, expected: str, assumption: str) -> Non
         *("2026-13-01", "1755658800", "2026-08-20T03:00:00+99:00", "0001-01-01T00:00+14:00"),
     ],
 )
-def test_what_is_no_time_by_itself_is_refused(text: str) -> None:
+def test_rejects_an_invalid_or_ambiguous_absolute_time(text: str) -> None:
     """A wrong guess would recover the wrong state."""
     with pytest.raises(UsageError):
         parse_time_selector(text)
@@ -320,14 +367,14 @@ def test_what_is_no_time_by_itself_is_refused(text: str) -> None:
         *("", "at", "30 Feb 10:00", "13:00 pm", "1" * 5000 + "x"),
     ],
 )
-def test_what_is_no_time_from_now_is_refused(text: str) -> None:
-    """A month is none either: elsewhere `6M` would be half a year."""
+def test_rejects_an_invalid_or_ambiguous_relative_time(text: str) -> None:
+    """`10M` is ambiguous, because other tools interpret it as ten months."""
     with pytest.raises(UsageError):
         parse_time_selector(text, now=NOW)
 
 
 @given(st.datetimes(min_value=datetime(2000, 1, 1), max_value=datetime(2100, 1, 1), timezones=st.just(UTC)))
-def test_every_written_moment_is_read_back(value: datetime) -> None:
+def test_iso_timestamps_round_trip(value: datetime) -> None:
     assert parse_time_selector(value.isoformat()).timestamp == value
 
 
