@@ -1,4 +1,4 @@
-"""Every journal keeps the contract of the port: in a directory, in a store, and in both."""
+"""Contract tests for the directory, store and mirrored implementations of JournalStore."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ def entry(number: int, *, kind: EntryKind = EntryKind.BEGUN, by: str = "alice@ho
     return JournalEntry(recovery_id=ID, number=number, at=at, kind=kind, by=by, facts={"lag": 0, "name": "m1"})
 
 
-def in_store(*, put_if_absent: bool = True) -> StoreJournal:
+def store_journal(*, put_if_absent: bool = True) -> StoreJournal:
     store = FakeObjectStore(put_if_absent=put_if_absent)
     return StoreJournal(Archive(store, ClusterLayout("backups", "prod"), fake_context()))
 
 
 JOURNALS: dict[str, Callable[[Path], JournalStore]] = {
     "directory": DirectoryJournal,
-    "store": lambda _: in_store(),
-    "store-that-looks": lambda _: in_store(put_if_absent=False),
-    "mirrored": lambda directory: MirroredJournal(DirectoryJournal(directory), in_store(), fake_context()),
+    "store": lambda _: store_journal(),
+    "store-without-conditional-writes": lambda _: store_journal(put_if_absent=False),
+    "mirrored": lambda directory: MirroredJournal(DirectoryJournal(directory), store_journal(), fake_context()),
 }
 
 
@@ -47,9 +47,11 @@ def journal(request: pytest.FixtureRequest, tmp_path: Path) -> JournalStore:
     return JOURNALS[request.param](tmp_path / "recoveries")
 
 
-def test_plans_are_kept_once_and_listed_oldest_first(journal: JournalStore) -> None:
+def test_plans_are_immutable_and_listed_oldest_first(journal: JournalStore) -> None:
     later = "20260821T030000Z-000000000000"
-    assert (journal.plan(ID), journal.entries(ID), journal.recovery_ids()) == (None, (), [])
+    assert journal.plan(ID) is None
+    assert journal.entries(ID) == ()
+    assert journal.recovery_ids() == []
 
     for plan in (made_plan(later), made_plan(), made_plan()):
         journal.create(plan)
@@ -58,24 +60,25 @@ def test_plans_are_kept_once_and_listed_oldest_first(journal: JournalStore) -> N
     journal.put_report(ID, "report.md", b"first")
     journal.put_report(ID, "report.md", b"may be written again")
 
-    assert (journal.plan(ID), list(journal.recovery_ids())) == (made_plan(), [ID, later])
+    assert journal.plan(ID) == made_plan()
+    assert list(journal.recovery_ids()) == [ID, later]
 
 
-def test_entries_are_kept_once_and_come_back_in_order(journal: JournalStore) -> None:
-    """Two runs of one recovery collide at their next entry."""
+def test_entries_are_immutable_and_returned_in_order(journal: JournalStore) -> None:
+    """This makes two concurrent runs of a recovery conflict at their next entry."""
     journal.create(made_plan())
-    kept = [entry(1), entry(2, kind=EntryKind.INTENT), entry(3, kind=EntryKind.DONE)]
+    entries = [entry(1), entry(2, kind=EntryKind.INTENT), entry(3, kind=EntryKind.DONE)]
 
-    for each in (kept[0], *kept):
-        journal.append(each)
+    for new_entry in (entries[0], *entries):
+        journal.append(new_entry)
     with pytest.raises(Busy):
         journal.append(entry(1, by="bob@elsewhere"))
 
-    assert (list(journal.entries(ID)), journal.lag) == (kept, 0)
+    assert list(journal.entries(ID)) == entries
+    assert journal.lag == 0
 
 
-def test_a_gap_is_damage(journal: JournalStore) -> None:
-    """An entry that is missing is said, never skipped."""
+def test_missing_entry_is_reported_as_damage(journal: JournalStore) -> None:
     journal.create(made_plan())
     journal.append(entry(1))
     journal.append(entry(3))
@@ -84,17 +87,17 @@ def test_a_gap_is_damage(journal: JournalStore) -> None:
         journal.entries(ID)
 
 
-def test_no_id_becomes_a_path_and_no_report_takes_another_name(journal: JournalStore) -> None:
+def test_rejects_invalid_recovery_ids_and_report_names(journal: JournalStore) -> None:
     for recovery_id in ("..", "a/b", "", "/etc", "x" * 200, "a\nb"):
-        for ask in (journal.plan, journal.entries):
+        for read in (journal.plan, journal.entries):
             with pytest.raises(UsageError):
-                ask(recovery_id)
+                read(recovery_id)
     for name in ("plan.json", "../report.md", "report.html"):
         with pytest.raises(UsageError):
             journal.put_report(ID, name, b"")
 
 
-def test_files_are_private_and_what_a_killed_writer_left_is_no_entry(tmp_path: Path) -> None:
+def test_files_are_private_and_partial_writes_are_ignored(tmp_path: Path) -> None:
     journal = DirectoryJournal(root := tmp_path / "state" / "recoveries")
     journal.create(made_plan())
     journal.append(entry(1))
@@ -107,8 +110,9 @@ def test_files_are_private_and_what_a_killed_writer_left_is_no_entry(tmp_path: P
     assert journal.entries(ID) == (entry(1),)
 
 
-def test_entry_that_does_not_parse_is_damage_and_a_newer_format_is_not_guessed_at(tmp_path: Path) -> None:
-    journal, path = DirectoryJournal(tmp_path), tmp_path / ID / "journal" / "000001.json"
+def test_rejects_a_malformed_entry_and_an_unknown_format_version(tmp_path: Path) -> None:
+    journal = DirectoryJournal(tmp_path)
+    path = tmp_path / ID / "journal" / "000001.json"
     journal.create(made_plan())
 
     path.write_bytes(b'{"version": 1, "number": "x"}')

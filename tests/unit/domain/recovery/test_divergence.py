@@ -1,4 +1,4 @@
-"""Who differs, and when nobody can say."""
+"""Detecting members whose data has diverged."""
 
 from __future__ import annotations
 
@@ -12,60 +12,73 @@ from etcd_dr.domain.recovery.divergence import detect_divergence, plan_hash_requ
 from fakes.observations import all_bent, bent, healthy, member_id, silent, without_quorum
 
 
-def hashes(*values: int, compacted: int = -1) -> tuple[MemberHash, ...]:
-    """Return the hashes of m1, m2, ...; the last one was `compacted` elsewhere."""
-    found = [HashKv(value, 1000, -1) for value in values[:-1]] + [HashKv(values[-1], 1000, compacted)]
-    return tuple(MemberHash(member_id(f"m{number}"), each) for number, each in enumerate(found, start=1))
+def hashes(*values: int, last_compact_revision: int = -1) -> tuple[MemberHash, ...]:
+    """Return the hashes of m1, m2 and so on. `last_compact_revision` applies only to the last member."""
+    results = [HashKv(value, 1000, -1) for value in values[:-1]] + [HashKv(values[-1], 1000, last_compact_revision)]
+    return tuple(MemberHash(member_id(f"m{number}"), result) for number, result in enumerate(results, start=1))
+
+
+def test_members_with_equal_hashes_match() -> None:
+    divergence = detect_divergence(ClusterView.of(healthy(3)), hashes(7, 7, 7))
+
+    assert len(divergence.matching) == 3
+    assert not divergence.outliers
+    assert not divergence.conflict
 
 
 @pytest.mark.parametrize(
-    ("seen", "asked", "odd", "is_dispute"),
+    ("observation", "member_hashes", "outliers", "has_conflict"),
     [
-        pytest.param(healthy(3), hashes(7, 7, 7), "", False, id="equal hashes are alike"),
-        pytest.param(healthy(3), hashes(7, 7, 8), "m3", False, id="the majority wins against a follower"),
-        pytest.param(healthy(3), hashes(8, 7, 7), "", True, id="an odd leader is a dispute"),
-        pytest.param(healthy(2), hashes(7, 8), "", True, id="even halves are a dispute"),
+        pytest.param(healthy(3), hashes(7, 7, 8), ["m3"], False, id="follower differs from the majority"),
+        pytest.param(healthy(3), hashes(8, 7, 7), [], True, id="leader differs from the majority"),
+        pytest.param(healthy(2), hashes(7, 8), [], True, id="no majority"),
         pytest.param(
-            healthy(3), hashes(7, 7, 9, compacted=500), "", False, id="hashes of other compactions are not compared"
+            healthy(3), hashes(7, 7, 9, last_compact_revision=500), [], False, id="different compact revisions"
         ),
         pytest.param(
-            bent(healthy(3), "m3", status={"revision": 990}), (), "m3", False, id="revisions tell it without hashes"
+            bent(healthy(3), "m3", status={"revision": 990}),
+            (),
+            ["m3"],
+            False,
+            id="different revision at the same index",
         ),
         pytest.param(
             bent(healthy(3), "m3", status={"revision": 990, "raft_applied_index": 1990}),
             (),
-            "",
+            [],
             False,
-            id="to lag is not to differ",
+            id="lagging member",
         ),
     ],
 )
-def test_who_differs(seen: Observation, asked: tuple[MemberHash, ...], odd: str, is_dispute: bool) -> None:
-    found = detect_divergence(ClusterView.of(seen), asked)
+def test_detects_outliers_and_conflicts(
+    observation: Observation, member_hashes: tuple[MemberHash, ...], outliers: list[str], has_conflict: bool
+) -> None:
+    divergence = detect_divergence(ClusterView.of(observation), member_hashes)
 
-    assert (set(found.outliers), bool(found.conflict)) == (set(map(member_id, odd.split())), is_dispute)
-    assert asked != hashes(7, 7, 7) or len(found.matching) == 3
+    assert set(divergence.outliers) == {member_id(name) for name in outliers}
+    assert bool(divergence.conflict) is has_conflict
 
 
-def test_hashes_of_large_served_databases_are_not_asked_without_a_hint() -> None:
-    """Asking holds a member up for seconds."""
+def test_large_serving_database_is_hashed_only_if_divergence_is_suspected() -> None:
+    """Hashing a large database stalls the member for seconds."""
     large = all_bent(healthy(3), status={"db_size_bytes": 1 << 30})
+    with_revision_mismatch = bent(large, "m3", status={"revision": 990})
+    with_alarm = bent(large, "m3", status={"errors": ("memberID:259 alarm:CORRUPT ",)})
 
     assert plan_hash_request(ClusterView.of(large), None) is None
     assert plan_hash_request(ClusterView.of(healthy(3)), None) is not None
-    assert plan_hash_request(ClusterView.of(bent(large, "m3", status={"revision": 990})), None) is not None
-    assert (
-        plan_hash_request(ClusterView.of(bent(large, "m3", status={"errors": ("memberID:259 alarm:CORRUPT ",)})), None)
-        is not None
-    )
+    assert plan_hash_request(ClusterView.of(with_revision_mismatch), None) is not None
+    assert plan_hash_request(ClusterView.of(with_alarm), None) is not None
 
 
-def test_survivors_without_quorum_are_asked_at_the_revision_that_all_have() -> None:
-    """Nobody is served, so nobody is held up."""
+def test_survivors_without_quorum_are_hashed_at_their_common_revision() -> None:
+    """A cluster without quorum serves no clients that hashing could delay."""
     large = all_bent(healthy(5), status={"db_size_bytes": 1 << 30})
-    seen = without_quorum(silent(bent(large, "m2", status={"revision": 800}), "m3", "m4", "m5"))
+    observation = without_quorum(silent(bent(large, "m2", status={"revision": 800}), "m3", "m4", "m5"))
 
-    question = plan_hash_request(ClusterView.of(seen), None)
+    request = plan_hash_request(ClusterView.of(observation), None)
 
-    assert question is not None
-    assert (set(question.endpoints), question.revision) == ({member_id("m1"), member_id("m2")}, 800)
+    assert request is not None
+    assert set(request.endpoints) == {member_id("m1"), member_id("m2")}
+    assert request.revision == 800

@@ -1,4 +1,4 @@
-"""Durations from measured rates, and lengths of time for people."""
+"""Estimating and formatting recovery durations."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from fakes.catalog import snapshot
 
 
-def test_fetching_takes_the_slower_of_download_and_decoding_and_then_the_proof() -> None:
+def test_fetch_time_is_the_slower_of_download_and_decoding_plus_verification() -> None:
     rates = RestoreRates(download_bytes_per_second=10.0, decode_bytes_per_second=100.0, verify_bytes_per_second=1000.0)
 
     assert rates.fetch_seconds(stored_bytes=100, plain_bytes=500) == 10.5
@@ -17,16 +17,15 @@ def test_fetching_takes_the_slower_of_download_and_decoding_and_then_the_proof()
 
 
 def test_starting_takes_longer_with_more_keys_and_with_a_kubelet() -> None:
-    assert RestoreRates().serve_seconds(keys=10_000_000) - RestoreRates().serve_seconds(keys=None) == pytest.approx(
-        70.0
-    )
-    assert (
-        RestoreRates.observed([], platform="static-pod").start_seconds
-        > RestoreRates.observed([], platform="local").start_seconds
-    )
+    default = RestoreRates()
+    static_pod = RestoreRates.observed([], platform="static-pod")
+    local = RestoreRates.observed([], platform="local")
+
+    assert default.serve_seconds(keys=10_000_000) - default.serve_seconds(keys=None) == pytest.approx(70.0)
+    assert static_pod.start_seconds > local.start_seconds
 
 
-def test_own_snapshots_replace_the_default_unless_they_are_small() -> None:
+def test_measured_rate_replaces_the_default_only_for_large_snapshots() -> None:
     small = snapshot("2026-08-20 03:00", plain=b"x" * 1000)
     large = small.manifest.replace(
         database=small.manifest.database.replace(size_bytes=30_000_000), duration_seconds=2.0
@@ -36,7 +35,7 @@ def test_own_snapshots_replace_the_default_unless_they_are_small() -> None:
     assert RestoreRates.observed([small.with_records(manifest=large)]).snapshot_bytes_per_second == 15_000_000
 
 
-def test_duration_for_people_is_never_less_than_it_is() -> None:
-    told = {45: "45 s", 406: "7 min", 720: "12 min", 12_000: "3 h 20 min", 400_000: "5 days"}
+def test_formatted_estimate_is_rounded_up() -> None:
+    expected = {45: "45 s", 406: "7 min", 720: "12 min", 12_000: "3 h 20 min", 400_000: "5 days"}
 
-    assert {seconds: format_duration_estimate(seconds) for seconds in told} == told
+    assert {seconds: format_duration_estimate(seconds) for seconds in expected} == expected

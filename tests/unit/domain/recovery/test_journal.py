@@ -1,4 +1,4 @@
-"""What the entries of a journal add up to, and what they and a lock say to somebody who only watches."""
+"""Deriving the progress and the monitored state of a recovery from its journal and lock."""
 
 from __future__ import annotations
 
@@ -14,94 +14,185 @@ ID = "20260820T040100Z-000000000001"
 LOCK = RecoveryLock(recovery_id=ID, by="alice@home", place="/state", since=MORNING)
 
 
-def journal(said: str) -> list[JournalEntry]:
-    """Return entries a minute apart, written as `kind step, kind step`."""
+def entry(kind: EntryKind, step: str = "") -> JournalEntry:
+    return JournalEntry(recovery_id=ID, number=1, at=MORNING, kind=kind, step=step)
+
+
+def journal(*entries: JournalEntry) -> list[JournalEntry]:
+    """Return a BEGUN entry followed by `entries`, numbered consecutively and one minute apart."""
     return [
-        JournalEntry(
-            recovery_id=ID, number=n, at=MORNING + timedelta(minutes=n), kind=EntryKind(kind), step=step, facts={"n": n}
+        template.model_copy(
+            update={"number": number, "at": MORNING + timedelta(minutes=number), "facts": {"number": number}}
         )
-        for n, (kind, _, step) in enumerate((entry.partition(" ") for entry in said.split(", ")), start=1)
+        for number, template in enumerate([entry(EntryKind.BEGUN), *entries], start=1)
     ]
 
 
+STEP_A_SUCCEEDS = [entry(EntryKind.INTENT, "a"), entry(EntryKind.DONE, "a")]
+STEP_A_FAILS = [entry(EntryKind.INTENT, "a"), entry(EntryKind.FAILED, "a")]
+UNDO_OF_A_FAILS = [entry(EntryKind.ABORTING), entry(EntryKind.UNDO_INTENT, "a"), entry(EntryKind.FAILED, "a")]
+
+
 @pytest.mark.parametrize(
-    ("said", "state", "done", "touched"),
+    ("entries", "state", "completed_steps", "started_steps"),
     [
         pytest.param(
-            "intent a, done a, intent b", "under-way", "a", "ab", id="a step without an end may have done anything"
+            journal(*STEP_A_SUCCEEDS, entry(EntryKind.INTENT, "b")),
+            RecoveryState.UNDER_WAY,
+            {"a"},
+            ("a", "b"),
+            id="unfinished step counts as started",
         ),
         pytest.param(
-            "intent a, done a, intent a", "under-way", "", "a", id="one that is carried out again is open again"
+            journal(*STEP_A_SUCCEEDS, entry(EntryKind.INTENT, "a")),
+            RecoveryState.UNDER_WAY,
+            set(),
+            ("a",),
+            id="repeated step is no longer complete",
         ),
         pytest.param(
-            "intent a, done a, intent b, aborting, undo-intent b, undone b",
-            "aborting",
-            "a",
-            "a",
-            id="one that was undone is no more",
+            journal(
+                *STEP_A_SUCCEEDS,
+                entry(EntryKind.INTENT, "b"),
+                entry(EntryKind.ABORTING),
+                entry(EntryKind.UNDO_INTENT, "b"),
+                entry(EntryKind.UNDONE, "b"),
+            ),
+            RecoveryState.ABORTING,
+            {"a"},
+            ("a",),
+            id="undone step no longer counts as started",
         ),
-        pytest.param("intent a, stopped a", "under-way", "", "a", id="a stop is no end"),
-        pytest.param("finished", "finished", "", "", id="an end is an end"),
+        pytest.param(
+            journal(entry(EntryKind.INTENT, "a"), entry(EntryKind.STOPPED, "a")),
+            RecoveryState.UNDER_WAY,
+            set(),
+            ("a",),
+            id="stopped recovery is still in progress",
+        ),
+        pytest.param(journal(entry(EntryKind.FINISHED)), RecoveryState.FINISHED, set(), (), id="finished"),
     ],
 )
-def test_entries_add_up(said: str, state: str, done: str, touched: str) -> None:
-    progress = JournalProgress.of(journal(f"begun, {said}"))
+def test_progress_tracks_the_state_and_the_steps(
+    entries: list[JournalEntry], state: RecoveryState, completed_steps: set[str], started_steps: tuple[str, ...]
+) -> None:
+    progress = JournalProgress.of(entries)
 
-    assert (progress.state, progress.done, progress.started_steps) == (state, set(done), tuple(touched))
-
-
-def test_progress_remembers_facts_waits_and_a_failure_until_it_is_overcome() -> None:
-    new, failed = JournalProgress.of([]), "begun, intent a, failed a"
-    overcome = JournalProgress.of(journal(f"{failed}, intent a, done a, intent hand, stopped hand"))
-
-    assert (new.state, new.started_at) == (RecoveryState.NEW, None)
-    assert JournalProgress.of(journal(failed)).last_failure is not None
-    assert (overcome.last_failure, overcome.facts["a"], overcome.paused_steps) == (None, {"n": 5}, {"hand"})
-    assert {state for state in RecoveryState if state.is_terminal} == {"finished", "aborted"}
+    assert progress.state is state
+    assert progress.done == completed_steps
+    assert progress.started_steps == started_steps
 
 
-WATCHED = {
-    "begun": "running",
-    "begun, intent a": "running",
-    "begun, intent a, failed a": "failed",
-    "begun, intent a, intent b, failed a, done b": "failed",
-    "begun, intent a, failed a, resumed": "running",
-    "begun, intent a, failed a, resumed, intent a, done a": "running",
-    "begun, intent a, failed a, aborting": "aborting",
-    "begun, intent a, aborting, undo-intent a, failed a": "failed",
-    "begun, intent a, aborting, undo-intent a, failed a, undo-intent a": "aborting",
-    "begun, stopped a": "stopped",
-    "begun, intent a, done a, finished": "finished",
-    "begun, aborting, aborted": "aborted",
-}
+def test_empty_journal_is_a_new_recovery() -> None:
+    progress = JournalProgress.of([])
+
+    assert progress.state is RecoveryState.NEW
+    assert progress.started_at is None
 
 
-@pytest.mark.parametrize(("said", "state"), WATCHED.items())
-def test_failure_lasts_until_somebody_goes_on_or_back(said: str, state: str) -> None:
-    found = MonitoredRecovery.of(journal(said), lock=LOCK if state not in ("finished", "aborted") else None)
-
-    assert (found.state.value, found.changed_at) == (state, journal(said)[-1].at)
-    assert bool(found.next_step) is not found.state.is_over
-
-
-def test_next_step_is_one_that_would_not_be_refused() -> None:
-    """`resume` releases the lock of what is over; what never began, or goes back already, can only be aborted."""
-    over, never_began = MonitoredRecovery.of(journal("begun, finished"), lock=LOCK), MonitoredRecovery.from_lock(LOCK)
-    going_back = MonitoredRecovery.of(journal("begun, aborting, undo-intent a, failed a"), lock=LOCK)
-
-    assert (over.state, never_began.state, never_began.changed_at) == (
-        MonitoredRecoveryState.LOCKED,
-        MonitoredRecoveryState.LOCKED,
-        MORNING,
+def test_progress_tracks_facts_paused_steps_and_unresolved_failures() -> None:
+    failed = JournalProgress.of(journal(*STEP_A_FAILS))
+    retried = JournalProgress.of(
+        journal(*STEP_A_FAILS, *STEP_A_SUCCEEDS, entry(EntryKind.INTENT, "manual"), entry(EntryKind.STOPPED, "manual"))
     )
-    assert f"recover resume {ID}" in over.next_step
-    assert f"recover abort {ID}" in never_began.next_step
-    assert going_back.next_step == f"Finish aborting the recovery:\n  etcd-dr recover abort {ID}"
+
+    assert failed.last_failure is not None
+    assert retried.last_failure is None
+    assert retried.facts["a"] == {"number": 5}
+    assert retried.paused_steps == {"manual"}
 
 
-def test_long_words_of_a_step_are_one_line() -> None:
-    first, last = journal("begun, failed a")
+def test_only_finished_and_aborted_are_terminal_states() -> None:
+    assert {state for state in RecoveryState if state.is_terminal} == {RecoveryState.FINISHED, RecoveryState.ABORTED}
 
-    found = MonitoredRecovery.of([first, last.model_copy(update={"detail": "x" * 500 + "\nand more"})], lock=LOCK)
 
-    assert found.detail == "x" * 200
+@pytest.mark.parametrize(
+    ("entries", "lock", "state"),
+    [
+        pytest.param(journal(), LOCK, MonitoredRecoveryState.RUNNING, id="just started"),
+        pytest.param(journal(entry(EntryKind.INTENT, "a")), LOCK, MonitoredRecoveryState.RUNNING, id="step running"),
+        pytest.param(journal(*STEP_A_FAILS), LOCK, MonitoredRecoveryState.FAILED, id="step failed"),
+        pytest.param(
+            journal(
+                entry(EntryKind.INTENT, "a"),
+                entry(EntryKind.INTENT, "b"),
+                entry(EntryKind.FAILED, "a"),
+                entry(EntryKind.DONE, "b"),
+            ),
+            LOCK,
+            MonitoredRecoveryState.FAILED,
+            id="parallel step succeeded after a failure",
+        ),
+        pytest.param(
+            journal(*STEP_A_FAILS, entry(EntryKind.RESUMED)), LOCK, MonitoredRecoveryState.RUNNING, id="resumed"
+        ),
+        pytest.param(
+            journal(*STEP_A_FAILS, entry(EntryKind.RESUMED), *STEP_A_SUCCEEDS),
+            LOCK,
+            MonitoredRecoveryState.RUNNING,
+            id="retry succeeded",
+        ),
+        pytest.param(
+            journal(*STEP_A_FAILS, entry(EntryKind.ABORTING)), LOCK, MonitoredRecoveryState.ABORTING, id="aborting"
+        ),
+        pytest.param(
+            journal(entry(EntryKind.INTENT, "a"), *UNDO_OF_A_FAILS),
+            LOCK,
+            MonitoredRecoveryState.FAILED,
+            id="undo failed",
+        ),
+        pytest.param(
+            journal(entry(EntryKind.INTENT, "a"), *UNDO_OF_A_FAILS, entry(EntryKind.UNDO_INTENT, "a")),
+            LOCK,
+            MonitoredRecoveryState.ABORTING,
+            id="undo retried",
+        ),
+        pytest.param(journal(entry(EntryKind.STOPPED, "a")), LOCK, MonitoredRecoveryState.STOPPED, id="stopped"),
+        pytest.param(
+            journal(*STEP_A_SUCCEEDS, entry(EntryKind.FINISHED)), None, MonitoredRecoveryState.FINISHED, id="finished"
+        ),
+        pytest.param(
+            journal(entry(EntryKind.ABORTING), entry(EntryKind.ABORTED)),
+            None,
+            MonitoredRecoveryState.ABORTED,
+            id="aborted",
+        ),
+    ],
+)
+def test_monitored_state_follows_the_journal(
+    entries: list[JournalEntry], lock: RecoveryLock | None, state: MonitoredRecoveryState
+) -> None:
+    monitored = MonitoredRecovery.of(entries, lock=lock)
+
+    assert monitored.state is state
+    assert monitored.changed_at == entries[-1].at
+    assert bool(monitored.next_step) is not state.is_over
+
+
+def test_suggests_resume_to_release_the_lock_of_a_finished_recovery() -> None:
+    monitored = MonitoredRecovery.of(journal(entry(EntryKind.FINISHED)), lock=LOCK)
+
+    assert monitored.state is MonitoredRecoveryState.LOCKED
+    assert f"recover resume {ID}" in monitored.next_step
+
+
+def test_suggests_abort_for_a_lock_without_a_journal() -> None:
+    monitored = MonitoredRecovery.from_lock(LOCK)
+
+    assert monitored.state is MonitoredRecoveryState.LOCKED
+    assert monitored.changed_at == MORNING
+    assert f"recover abort {ID}" in monitored.next_step
+
+
+def test_suggests_only_abort_after_a_failed_abort() -> None:
+    monitored = MonitoredRecovery.of(journal(*UNDO_OF_A_FAILS), lock=LOCK)
+
+    assert monitored.next_step == f"Finish aborting the recovery:\n  etcd-dr recover abort {ID}"
+
+
+def test_long_failure_detail_is_truncated_to_one_line() -> None:
+    failure = entry(EntryKind.FAILED, "a").model_copy(update={"detail": "x" * 500 + "\nand more"})
+
+    monitored = MonitoredRecovery.of(journal(failure), lock=LOCK)
+
+    assert monitored.detail == "x" * 200

@@ -1,4 +1,4 @@
-"""Who the members are, which node each of them is on, who votes, and what that means for the quorum."""
+"""Matching members to nodes, identifying the voters and assessing quorum."""
 
 from __future__ import annotations
 
@@ -29,163 +29,247 @@ from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING
 from fakes.observations import CLUSTER_ID, healthy, member_id, row
 
-NOBODY = Observation(MORNING, ())
+NO_RESPONSES = Observation(MORNING, ())
 UNREACHABLE: ProbeResult[NodeReport] = ProbeResult.failed(Failure("node.unreachable", "no route"))
 
 
-def look(
+def inspection(
     node: str, *, name: str = "", peer: str = "", member: int | None = None, peek: DatabasePeek | None = None
 ) -> NodeInspection:
-    """Return a look at a node that starts etcd under this name, with this peer host and this member's data."""
-    launch = (
-        LaunchConfig(name, "/data", (f"https://{peer}.example:2380",) if peer else (), ()) if name or peer else None
-    )
+    """Return a node inspection. `name` and the host `peer` are etcd's flags, and `member` is the ID in its data."""
+    peer_urls = (f"https://{peer}.example:2380",) if peer else ()
+    launch = LaunchConfig(name, "/data", peer_urls, ()) if name or peer else None
     data = DataState("/data", exists=True, has_wal=True, cluster_id=CLUSTER_ID, member_id=member, peek=peek)
     return NodeInspection(node, "", ProbeResult(NodeReport(node, is_running=False, etcd=launch, data=data)))
 
 
-def stopped(name: str, knows: int, applied: int, *members: Member) -> NodeInspection:
-    """Return a stopped node whose database lists m1 up to m`knows`, and has applied so much."""
-    listed = {member_id(f"m{n}"): (f"https://m{n}.example:2380",) for n in range(1, knows + 1)}
-    return look(
-        name, name=name, peer=name, member=member_id(name), peek=DatabasePeek(applied, applied, 2, listed, members)
-    )
+def stopped_node(
+    name: str, *, member_count: int, applied_index: int, members: tuple[Member, ...] = ()
+) -> NodeInspection:
+    """Return a stopped node whose database lists `member_count` members, starting with m1."""
+    peer_urls = {member_id(f"m{n}"): (f"https://m{n}.example:2380",) for n in range(1, member_count + 1)}
+    peek = DatabasePeek(applied_index, applied_index, 2, peer_urls, members)
+    return inspection(name, name=name, peer=name, member=member_id(name), peek=peek)
 
 
-def table(seen: Observation, *looks: NodeInspection, **more: Any) -> MemberTable:
-    return build_member_table(
-        AssessmentInput("prod", "local", MORNING, seen, looks, **more), ClusterView.of(seen), cluster_id=CLUSTER_ID
-    )
+def member_table(observation: Observation, *inspections: NodeInspection, **input_fields: Any) -> MemberTable:
+    inputs = AssessmentInput("prod", "local", MORNING, observation, inspections, **input_fields)
+    return build_member_table(inputs, ClusterView.of(observation), cluster_id=CLUSTER_ID)
 
 
 @pytest.mark.parametrize(
-    ("looks", "nodes"),
+    ("inspections", "nodes"),
     [
         pytest.param(
-            [look("a", name="m1", peer="m2", member=member_id("m1")), look("b", name="m1")],
+            [inspection("a", name="m1", peer="m2", member=member_id("m1")), inspection("b", name="m1")],
             ["b", "a"],
-            id="a peer URL tells more than name and data",
+            id="peer URL takes precedence over name and data",
         ),
-        pytest.param(
-            [look("a", member=member_id("m2"))], ["", "a"], id="data names the member where nothing else does"
-        ),
+        pytest.param([inspection("a", member=member_id("m2"))], ["", "a"], id="member ID in the data is the fallback"),
         pytest.param(
             [
                 NodeInspection("m1", "ssh root@10.0.0.1", UNREACHABLE),
                 NodeInspection("b", "ssh root@m2.example", UNREACHABLE),
             ],
             ["m1", "b"],
-            id="a node that cannot be looked at is known by name or address",
+            id="unreachable node is matched by name or address",
         ),
     ],
 )
-def test_members_are_found_on_their_nodes(looks: list[NodeInspection], nodes: list[str]) -> None:
-    assert [(each.name, each.node) for each in table(healthy(2), *looks).rows] == [("m1", nodes[0]), ("m2", nodes[1])]
+def test_matches_members_to_nodes(inspections: list[NodeInspection], nodes: list[str]) -> None:
+    assert [(entry.name, entry.node) for entry in member_table(healthy(2), *inspections).rows] == [
+        ("m1", nodes[0]),
+        ("m2", nodes[1]),
+    ]
 
 
-def test_each_node_is_used_once_and_the_rest_are_rows() -> None:
-    found = table(healthy(1), look("a", name="m1"), look("b", name="m1")).rows
+def test_second_node_with_the_same_member_name_is_listed_as_a_non_voter() -> None:
+    entries = member_table(healthy(1), inspection("a", name="m1"), inspection("b", name="m1")).rows
 
-    assert [(each.name, each.node, each.is_voter) for each in found] == [("m1", "a", True), ("m1-b", "b", False)]
+    assert [(entry.name, entry.node, entry.is_voter) for entry in entries] == [("m1", "a", True), ("m1-b", "b", False)]
 
 
-def test_newest_manifest_names_the_members_when_nobody_answers() -> None:
-    """And a node with our data that the manifest does not know votes: it joined after the snapshot."""
-    told = tuple(
-        TopologyMember(id=format_etcd_id(m.id), name=m.name, peer_urls=m.peer_urls, client_urls=m.client_urls)
-        for m in (row("m1"), row("m2"))
+def test_uses_the_newest_manifest_if_no_member_responds() -> None:
+    """m3 has the cluster's data but is not in the manifest, so it counts as a voter that joined later."""
+    topology = tuple(
+        TopologyMember(
+            id=format_etcd_id(member.id), name=member.name, peer_urls=member.peer_urls, client_urls=member.client_urls
+        )
+        for member in (row("m1"), row("m2"))
     )
-    stored = catalog_of(Snapshot.of(snapshot("2026-08-20 02:00").manifest.replace(topology=told)))
+    catalog = catalog_of(Snapshot.of(snapshot("2026-08-20 02:00").manifest.replace(topology=topology)))
 
-    found = table(NOBODY, look("m1", name="m1"), look("m3", name="m3", member=0x99), catalog=ProbeResult(stored))
+    table = member_table(
+        NO_RESPONSES,
+        inspection("m1", name="m1"),
+        inspection("m3", name="m3", member=0x99),
+        catalog=ProbeResult(catalog),
+    )
 
-    assert [(r.name, r.node) for r in found.rows if r.is_voter] == [("m1", "m1"), ("m2", ""), ("m3", "m3")]
-    assert not found.is_live
+    assert [(entry.name, entry.node) for entry in table.rows if entry.is_voter] == [
+        ("m1", "m1"),
+        ("m2", ""),
+        ("m3", "m3"),
+    ]
+    assert not table.is_live
 
 
-TWO = stopped("m1", 2, 3000), stopped("m2", 2, 3000)
+NODES_WITHOUT_M3 = (
+    stopped_node("m1", member_count=2, applied_index=3000),
+    stopped_node("m2", member_count=2, applied_index=3000),
+)
 ONLY_M3 = Observation(MORNING, healthy(3).endpoints[2:])
 
 
 @pytest.mark.parametrize(
-    ("seen", "looks", "voters"),
+    ("observation", "inspections", "voters"),
     [
-        pytest.param(NOBODY, [*TWO, stopped("m3", 3, 2500)], "m1 m2", id="a newer database tells who was removed"),
+        pytest.param(
+            NO_RESPONSES,
+            [*NODES_WITHOUT_M3, stopped_node("m3", member_count=3, applied_index=2500)],
+            ["m1", "m2"],
+            id="newer database shows the removal",
+        ),
         pytest.param(
             ONLY_M3,
-            [*TWO, stopped("m3", 3, 2000)],
-            "m1 m2",
-            id="a removed member that runs on does not speak for the others",
+            [*NODES_WITHOUT_M3, stopped_node("m3", member_count=3, applied_index=2000)],
+            ["m1", "m2"],
+            id="outdated list of a running removed member is ignored",
         ),
         pytest.param(
-            NOBODY, [*TWO, stopped("m3", 3, 3001)], "m1 m2 m3", id="the member that joined last is no removed one"
+            NO_RESPONSES,
+            [*NODES_WITHOUT_M3, stopped_node("m3", member_count=3, applied_index=3001)],
+            ["m1", "m2", "m3"],
+            id="recently added member is not treated as removed",
         ),
         pytest.param(
-            NOBODY,
-            [stopped("m1", 1, 9000), stopped("m2", 3, 3000), stopped("m3", 3, 3000)],
-            "m1 m2 m3",
-            id="who began anew removes nobody",
+            NO_RESPONSES,
+            [
+                stopped_node("m1", member_count=1, applied_index=9000),
+                stopped_node("m2", member_count=3, applied_index=3000),
+                stopped_node("m3", member_count=3, applied_index=3000),
+            ],
+            ["m1", "m2", "m3"],
+            id="member that was bootstrapped again does not remove the others",
         ),
     ],
 )
-def test_removed_member_has_no_vote(seen: Observation, looks: list[NodeInspection], voters: str) -> None:
-    assert [each.name for each in table(seen, *looks).rows if each.is_voter] == voters.split()
+def test_removed_member_has_no_vote(
+    observation: Observation, inspections: list[NodeInspection], voters: list[str]
+) -> None:
+    table = member_table(observation, *inspections)
+
+    assert [entry.name for entry in table.rows if entry.is_voter] == voters
 
 
-def test_newest_database_names_who_was_only_added() -> None:
-    """A member that restarts without a majority answers no one, and the added one has no data."""
+def test_newest_database_identifies_a_member_that_never_started() -> None:
+    """There is no other source: m1 does not respond after a restart without quorum, and m2 has no data."""
     launch = LaunchConfig("m2", "/data", ("https://m2.example:2380",), ())
     empty = NodeReport("m2", is_running=False, etcd=launch, data=DataState("/data", exists=False))
 
-    found = table(
-        NOBODY,
-        stopped("m1", 2, 3000, row("m1"), row("m2", has_started=False)),
+    table = member_table(
+        NO_RESPONSES,
+        stopped_node("m1", member_count=2, applied_index=3000, members=(row("m1"), row("m2", has_started=False))),
         NodeInspection("m2", "", ProbeResult(empty)),
     )
 
-    assert [(r.node, r.member and r.member.name) for r in found.rows if r.is_voter] == [("m1", "m1"), ("m2", "")]
-
-
-def members(verdicts: str) -> list[MemberAssessment]:
-    return [
-        MemberAssessment(f"m{n}", f"m{n}", n, verdict != "learner", (), (), MemberVerdict(verdict), ())
-        for n, verdict in enumerate(verdicts.split(), start=1)
+    assert [(entry.node, entry.member and entry.member.name) for entry in table.rows if entry.is_voter] == [
+        ("m1", "m1"),
+        ("m2", ""),
     ]
 
 
-QUORUMS = {
-    "lost-for-good": [
-        "answers wiped",
-        "answers damaged foreign",
-        "said-lost said-lost unknown",
-        "wiped wiped wiped unknown unknown",
-        "answers wiped wiped learner learner",
+def members_with(*verdicts: MemberVerdict) -> list[MemberAssessment]:
+    return [
+        MemberAssessment(f"m{n}", f"m{n}", n, verdict is not MemberVerdict.LEARNER, (), (), verdict, ())
+        for n, verdict in enumerate(verdicts, start=1)
+    ]
+
+
+@pytest.mark.parametrize(
+    "verdicts",
+    [
+        pytest.param([MemberVerdict.ANSWERS, MemberVerdict.WIPED], id="one of two wiped"),
+        pytest.param([MemberVerdict.ANSWERS, MemberVerdict.DAMAGED, MemberVerdict.FOREIGN], id="unusable data"),
+        pytest.param([MemberVerdict.SAID_LOST, MemberVerdict.SAID_LOST, MemberVerdict.UNKNOWN], id="declared lost"),
+        pytest.param([MemberVerdict.WIPED] * 3 + [MemberVerdict.UNKNOWN] * 2, id="three of five wiped"),
+        pytest.param(
+            [MemberVerdict.ANSWERS] + [MemberVerdict.WIPED] * 2 + [MemberVerdict.LEARNER] * 2,
+            id="learners do not count",
+        ),
     ],
-    "may-return": ["answers down wiped", "said-intact said-intact unknown", "wiped wiped down answers answers"],
-    "cannot-tell": ["", "unknown", "answers unknown wiped", "wiped wiped answers unknown answers"],
-}
+)
+def test_quorum_is_permanently_lost_if_no_majority_can_have_data(verdicts: list[MemberVerdict]) -> None:
+    result = assess_quorum(members_with(*verdicts), has_quorum=False, quorum_reason="")
+
+    assert result.quorum is QuorumStatus.LOST_FOR_GOOD
 
 
-@pytest.mark.parametrize(("quorum", "verdicts"), [(quorum, each) for quorum in QUORUMS for each in QUORUMS[quorum]])
-def test_quorum_is_lost_only_where_the_able_and_the_unknown_are_no_majority(quorum: str, verdicts: str) -> None:
-    found = assess_quorum(members(verdicts), has_quorum=False, quorum_reason="")
+@pytest.mark.parametrize(
+    "verdicts",
+    [
+        pytest.param([MemberVerdict.ANSWERS, MemberVerdict.DOWN, MemberVerdict.WIPED], id="two of three"),
+        pytest.param(
+            [MemberVerdict.SAID_INTACT, MemberVerdict.SAID_INTACT, MemberVerdict.UNKNOWN], id="declared intact"
+        ),
+        pytest.param(
+            [
+                MemberVerdict.WIPED,
+                MemberVerdict.WIPED,
+                MemberVerdict.DOWN,
+                MemberVerdict.ANSWERS,
+                MemberVerdict.ANSWERS,
+            ],
+            id="three of five",
+        ),
+    ],
+)
+def test_quorum_may_return_if_a_majority_has_data(verdicts: list[MemberVerdict]) -> None:
+    result = assess_quorum(members_with(*verdicts), has_quorum=False, quorum_reason="")
 
-    assert found.quorum == quorum
-    assert found.diagnostic_steps or quorum != "cannot-tell"
+    assert result.quorum is QuorumStatus.MAY_RETURN
 
 
-def test_held_is_what_etcd_says() -> None:
-    found = assess_quorum(members("unknown"), has_quorum=True, quorum_reason="a read was answered")
+@pytest.mark.parametrize(
+    "verdicts",
+    [
+        pytest.param([], id="no members"),
+        pytest.param([MemberVerdict.UNKNOWN], id="one member"),
+        pytest.param([MemberVerdict.ANSWERS, MemberVerdict.UNKNOWN, MemberVerdict.WIPED], id="three members"),
+        pytest.param(
+            [
+                MemberVerdict.WIPED,
+                MemberVerdict.WIPED,
+                MemberVerdict.ANSWERS,
+                MemberVerdict.UNKNOWN,
+                MemberVerdict.ANSWERS,
+            ],
+            id="five members",
+        ),
+    ],
+)
+def test_quorum_is_undetermined_if_it_depends_on_an_unknown_member(verdicts: list[MemberVerdict]) -> None:
+    result = assess_quorum(members_with(*verdicts), has_quorum=False, quorum_reason="")
 
-    assert (found.quorum, found.reason) == (QuorumStatus.HELD, "a read was answered")
+    assert result.quorum is QuorumStatus.CANNOT_TELL
+    assert result.diagnostic_steps
 
 
-def test_each_unknown_member_says_what_would_tell() -> None:
-    """A node that was reached needs no way to it: what kept its data from being looked at is named instead."""
-    problem, (silent, reached) = "there is no manifest etcd.yaml in /m", members("unknown unknown")
-    reached = replace(reached, node_state=ProbeResult(NodeReport("m2", unknown_reason=problem)))
+def test_quorum_reported_by_etcd_overrides_the_member_verdicts() -> None:
+    result = assess_quorum(members_with(MemberVerdict.UNKNOWN), has_quorum=True, quorum_reason="a read succeeded")
 
-    told = assess_quorum([silent, reached], has_quorum=False, quorum_reason="").diagnostic_steps
+    assert result.quorum is QuorumStatus.HELD
+    assert result.reason == "a read succeeded"
 
-    assert [sentence.partition(":")[0] for sentence in told] == ["m1", "m2"]
-    assert (problem in told[1], "make node" in told[1]) == (True, False)
+
+def test_each_unknown_member_gets_a_diagnostic_step() -> None:
+    """For a reachable node, the step explains why its data could not be inspected."""
+    problem = "there is no manifest etcd.yaml in /m"
+    unreachable, reachable = members_with(MemberVerdict.UNKNOWN, MemberVerdict.UNKNOWN)
+    reachable = replace(reachable, node_state=ProbeResult(NodeReport("m2", unknown_reason=problem)))
+
+    steps = assess_quorum([unreachable, reachable], has_quorum=False, quorum_reason="").diagnostic_steps
+
+    assert [step.partition(":")[0] for step in steps] == ["m1", "m2"]
+    assert problem in steps[1]
+    assert "make node" not in steps[1]

@@ -11,7 +11,8 @@ ADVICE = hint("Check the node:", ShellCommand("etcd-dr doctor"))
 def test_summary_contains_no_advice() -> None:
     problem = hint("cp1 is unreachable", ADVICE)
 
-    assert (problem_summary(problem), problem_advice(problem)) == ("cp1 is unreachable", ADVICE)
+    assert problem_summary(problem) == "cp1 is unreachable"
+    assert problem_advice(problem) == ADVICE
 
 
 def test_combined_problems_keep_every_summary_and_give_shared_advice_once() -> None:

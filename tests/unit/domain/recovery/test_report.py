@@ -1,4 +1,4 @@
-"""The report at the end of a recovery, from its plan and its journal alone."""
+"""Composing the final report of a recovery from its plan and journal."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from etcd_dr.domain.recovery.steps import (
 from etcd_dr.hints import ShellCommand, hint
 
 _NOON = datetime(2026, 8, 20, 12, 0, tzinfo=UTC)
-_WORDS = {"title": "do it", "why": "needed", "check": "looked"}
+_STEP_TEXTS = {"title": "do it", "why": "needed", "check": "a check"}
 PLAN = made_plan("r1").model_copy(
     update={
         "chosen": Candidate(
@@ -30,10 +30,10 @@ PLAN = made_plan("r1").model_copy(
         ),
         "highest_revision_seen": 140,
         "steps": (
-            FetchSnapshot(id="1", phase=0, snapshot_id="s1", **_WORDS),
-            CopyData(id="2", phase=1, node="cp1", **_WORDS),
-            SetDataAside(id="3", phase=1, node="cp2", **_WORDS),
-            VerifyCluster(id="4", phase=2, endpoints=("https://x",), lowest_revision=1, **_WORDS),
+            FetchSnapshot(id="1", phase=0, snapshot_id="s1", **_STEP_TEXTS),
+            CopyData(id="2", phase=1, node="cp1", **_STEP_TEXTS),
+            SetDataAside(id="3", phase=1, node="cp2", **_STEP_TEXTS),
+            VerifyCluster(id="4", phase=2, endpoints=("https://x",), lowest_revision=1, **_STEP_TEXTS),
         ),
         "afterwards": ("restart the kubelets",),
     }
@@ -52,42 +52,56 @@ _RUN: tuple[tuple[int, EntryKind, str, StepFacts], ...] = (
 )
 
 
-def entries(upto: int = len(_RUN)) -> list[JournalEntry]:
+def entries(count: int = len(_RUN)) -> list[JournalEntry]:
     return [
-        JournalEntry(recovery_id="r1", number=n, at=_NOON + timedelta(seconds=s), kind=kind, step=step, facts=facts)
-        for n, (s, kind, step, facts) in enumerate(_RUN[:upto], start=1)
+        JournalEntry(
+            recovery_id="r1", number=number, at=_NOON + timedelta(seconds=seconds), kind=kind, step=step, facts=facts
+        )
+        for number, (seconds, kind, step, facts) in enumerate(_RUN[:count], start=1)
     ]
 
 
-def test_report_has_times_and_the_real_loss_and_its_page_all_that_is_needed_the_next_morning() -> None:
-    """Recovery ends with the verification, steps of a phase overlap, and loss counts from what was ever seen."""
+def test_report_contains_durations_actual_loss_and_follow_up_information() -> None:
+    """The recovery time ends at verification, and the steps of a phase overlap.
+
+    The loss is measured from the highest observed revision.
+    """
     report = compose_report(PLAN, entries())
 
-    assert (report.state, report.recovery_seconds) == ("finished", 30)
+    assert report.state == "finished"
+    assert report.recovery_seconds == 30
     assert [(phase.phase, phase.seconds) for phase in report.phases] == [(0, 10), (1, 9), (2, 10)]
-    assert (report.real_loss_revisions, format_actual_loss(report)) == (40, "40 revisions")
-    places = "/var/lib/etcd.etcd-dr-r1", "/state/copies/cp1.tar"
-    for words in ("30.0 s", "40 revisions", *places, "restart the kubelets", str(PLAN.digest), "| hash | 7 |"):
-        assert words in report_markdown(report)
+    assert report.real_loss_revisions == 40
+    assert format_actual_loss(report) == "40 revisions"
+    paths = "/var/lib/etcd.etcd-dr-r1", "/state/copies/cp1.tar"
+    for text in ("30.0 s", "40 revisions", *paths, "restart the kubelets", str(PLAN.digest), "| hash | 7 |"):
+        assert text in report_markdown(report)
 
 
 def test_an_unfinished_recovery_has_a_report_too() -> None:
-    report = compose_report(PLAN, entries(upto=5))
+    report = compose_report(PLAN, entries(count=5))
 
-    assert (report.state, report.recovery_seconds, report.verification) == ("under-way", None, {})
+    assert report.state == "under-way"
+    assert report.recovery_seconds is None
+    assert report.verification == {}
 
 
-def test_a_member_that_is_not_back_is_told_with_the_next_command() -> None:
-    """The cluster serves, and nobody may take it for whole."""
-    serve = AwaitCluster(
-        id="4", phase=2, endpoints=("https://x",), member_ids={"cp1": "1", "cp3": "3"}, deadline_seconds=1, **_WORDS
+def test_reports_an_unrecovered_member_with_the_next_command() -> None:
+    """The cluster is serving, so the user could otherwise assume that it is fully recovered."""
+    await_step = AwaitCluster(
+        id="4",
+        phase=2,
+        endpoints=("https://x",),
+        member_ids={"cp1": "1", "cp3": "3"},
+        deadline_seconds=1,
+        **_STEP_TEXTS,
     )
     members = tuple(
         MemberFact(name=name, node=name, verdict=verdict, data="")
         for name, verdict in (("cp1", "answers"), ("cp2", "wiped"), ("cp3", "never-started"))
     )
     facts = PlanFacts(cluster_id="c1", standing="may-return", members=members)
-    plan = PLAN.model_copy(update={"steps": (*PLAN.steps[:3], serve), "facts": facts})
+    plan = PLAN.model_copy(update={"steps": (*PLAN.steps[:3], await_step), "facts": facts})
     counted = {"facts": {"members": 2, "voters": 3}}
     run = [entry.model_copy(update=counted) if entry.step == "4" else entry for entry in entries()]
 
@@ -100,9 +114,9 @@ def test_a_member_that_is_not_back_is_told_with_the_next_command() -> None:
     assert compose_report(plan, run[:-1]).still_out == ()
 
 
-def test_copies_of_talos_nodes_are_named_too() -> None:
-    """After the wipe they are all that is left of the old data."""
-    steps = (PLAN.steps[0], TalosCopyData(id="2", phase=1, node="cp1", **_WORDS), *PLAN.steps[2:])
+def test_lists_safety_copies_of_talos_nodes() -> None:
+    """After the wipe, these are the only copies of the old data."""
+    steps = (PLAN.steps[0], TalosCopyData(id="2", phase=1, node="cp1", **_STEP_TEXTS), *PLAN.steps[2:])
 
     report = compose_report(PLAN.model_copy(update={"steps": steps}), entries())
 
@@ -124,7 +138,8 @@ def test_loss_that_the_plan_could_not_count_stays_unknown() -> None:
 
     report = compose_report(plan, entries())
 
-    assert (report.real_loss_revisions, format_actual_loss(report)) == (None, "")
+    assert report.real_loss_revisions is None
+    assert format_actual_loss(report) == ""
 
 
 def test_loss_includes_writes_between_the_plan_and_the_stop() -> None:
@@ -138,17 +153,18 @@ def test_loss_of_a_serving_cluster_is_unknown_without_its_final_revision() -> No
 
 
 def test_safety_snapshot_is_reported_with_a_command_and_is_not_the_fresh_snapshot() -> None:
-    safety_step = TakeSnapshot(id="2", phase=1, cluster_id="c1", **_WORDS)
+    safety_step = TakeSnapshot(id="2", phase=1, cluster_id="c1", **_STEP_TEXTS)
     plan = PLAN.model_copy(update={"steps": (PLAN.steps[0], safety_step, *PLAN.steps[2:])})
 
     report = compose_report(plan, with_facts("2", {"snapshot_id": "s2", "revision": 61}))
 
-    assert (report.safety_snapshot["snapshot_id"], report.snapshot) == ("s2", {})
+    assert report.safety_snapshot["snapshot_id"] == "s2"
+    assert report.snapshot == {}
     assert "etcd-dr snapshot fetch s2 --to discarded.db" in report_markdown(report)
 
 
 def test_safety_snapshot_that_was_skipped_is_not_reported() -> None:
-    safety_step = TakeSnapshot(id="2", phase=1, cluster_id="c1", **_WORDS)
+    safety_step = TakeSnapshot(id="2", phase=1, cluster_id="c1", **_STEP_TEXTS)
     plan = PLAN.model_copy(update={"steps": (PLAN.steps[0], safety_step, *PLAN.steps[2:])})
 
     report = compose_report(plan, with_facts("2", {"skipped": "this recovery does not write to the store"}))

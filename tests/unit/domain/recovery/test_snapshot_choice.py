@@ -1,4 +1,4 @@
-"""Which snapshot a restore uses, and what is said beside it."""
+"""Choosing the snapshot for a restore, and the warnings about that choice."""
 
 from __future__ import annotations
 
@@ -14,64 +14,71 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalog import catalog_of, following, moment, signed, snapshot, trusting_catalog
 
 AT = moment("2026-08-20 02:10")
-FALL = KeyCountDrop(keys_before=2000, before_at=AT, keys_after=500, at=AT)
+KEY_DROP = KeyCountDrop(keys_before=2000, before_at=AT, keys_after=500, at=AT)
 
 
-def chosen(catalog: Catalog) -> Any:
+def choose(catalog: Catalog) -> Any:
     return choose_snapshot(catalog, known_cluster_ids=(), options=PlanOptions())
 
 
-def with_keys(one: Snapshot, live_keys: int) -> Snapshot:
-    database = one.manifest.database.replace(live_keys=live_keys)
-    return one.with_records(manifest=one.manifest.replace(database=database))
+def with_keys(original: Snapshot, live_keys: int) -> Snapshot:
+    database = original.manifest.database.replace(live_keys=live_keys)
+    return original.with_records(manifest=original.manifest.replace(database=database))
 
 
-GOOD = replace(with_keys(snapshot("2026-08-20 02:00"), 2000), pin=Pin(at=AT, by=PINNED_BY, reason="", fall=FALL))
+BEFORE_DELETION = replace(
+    with_keys(snapshot("2026-08-20 02:00"), 2000), pin=Pin(at=AT, by=PINNED_BY, reason="", fall=KEY_DROP)
+)
 
 
-def test_snapshot_that_has_the_vanished_keys_is_named_beside_the_newest_one() -> None:
-    """Whoever restores what a mass deletion left loses the rest. Once acknowledged, or mended, it is no news."""
-    back, left = with_keys(snapshot("2026-08-20 03:00"), 1990), with_keys(snapshot("2026-08-20 03:00"), 510)
+def test_suggests_the_snapshot_from_before_a_mass_deletion() -> None:
+    """The newest snapshot lacks the deleted keys. The warning ends if the keys return or the pin is removed."""
+    after_repair = with_keys(snapshot("2026-08-20 03:00"), 1990)
+    after_deletion = with_keys(snapshot("2026-08-20 03:00"), 510)
 
-    choice = chosen(catalog_of(GOOD, left))
+    choice = choose(catalog_of(BEFORE_DELETION, after_deletion))
 
     [reason] = choice.reasons
-    assert choice.snapshot == left
-    assert f"--snapshot {GOOD.id}" in reason
-    assert chosen(catalog_of(GOOD, back)).reasons == chosen(catalog_of(replace(GOOD, pin=None), left)).reasons == ()
+    assert choice.snapshot == after_deletion
+    assert f"--snapshot {BEFORE_DELETION.id}" in reason
+    assert choose(catalog_of(BEFORE_DELETION, after_repair)).reasons == ()
+    assert choose(catalog_of(replace(BEFORE_DELETION, pin=None), after_deletion)).reasons == ()
 
 
-def test_snapshot_that_nobody_vouches_for_is_never_proposed() -> None:
-    """In the night of a disaster the newest one may be what somebody put there for it."""
-    good, planted = signed(snapshot("2026-08-20 02:00")), snapshot("2026-08-20 03:00")
+def test_never_proposes_a_snapshot_without_a_trusted_signature() -> None:
+    """An attacker could have uploaded the newest snapshot."""
+    trusted = signed(snapshot("2026-08-20 02:00"))
+    unsigned = snapshot("2026-08-20 03:00")
 
-    choice = chosen(trusting_catalog(good, planted))
-    none = chosen(trusting_catalog(planted))
+    choice = choose(trusting_catalog(trusted, unsigned))
+    empty_choice = choose(trusting_catalog(unsigned))
 
-    assert choice.snapshot == good
+    assert choice.snapshot == trusted
     assert "skipped 1 newer snapshot" in choice.reasons[0]
-    assert none.snapshot is None
-    assert "--trust-unsigned ID" in none.preconditions.obstacle
+    assert empty_choice.snapshot is None
+    assert "--trust-unsigned ID" in empty_choice.preconditions.obstacle
 
 
-def test_newer_snapshot_that_vanished_is_named_before_an_older_one_is_restored() -> None:
-    """Who can only delete could otherwise bring back an administrator who was removed yesterday."""
-    older, newer = signed(snapshot("2026-08-20 02:00")), snapshot("2026-08-20 03:00")
+def test_warns_if_a_newer_snapshot_is_missing() -> None:
+    """An attacker who can only delete snapshots could otherwise restore an administrator's revoked access."""
+    older = signed(snapshot("2026-08-20 02:00"))
+    newer = snapshot("2026-08-20 03:00")
     catalog = replace(trusting_catalog(older), vanished=(VanishedSnapshot(str(newer.id), "newest.json"),))
 
-    choice = chosen(catalog)
-    none = chosen(replace(catalog, snapshots=()))
+    choice = choose(catalog)
+    empty_choice = choose(replace(catalog, snapshots=()))
 
     assert choice.snapshot == older
     assert f"{newer.id} is missing" in choice.reasons[0]
-    assert f"{newer.id} is missing" in none.preconditions.obstacle
+    assert f"{newer.id} is missing" in empty_choice.preconditions.obstacle
 
 
-def test_signed_snapshots_are_not_restored_in_silence_where_no_signer_is_named() -> None:
-    """A configuration that lost its `trust` believes everybody."""
-    first, second = snapshot("2026-08-20 02:00"), snapshot("2026-08-20 03:00")
+def test_warns_if_snapshots_are_signed_but_no_signer_is_configured() -> None:
+    """If the `trust` section is removed by accident, every snapshot is trusted."""
+    first = snapshot("2026-08-20 02:00")
+    second = snapshot("2026-08-20 03:00")
 
-    choice = chosen(catalog_of(first, following(second, first)))
+    choice = choose(catalog_of(first, following(second, first)))
 
     assert "--signer" in choice.reasons[0]
-    assert chosen(catalog_of(first)).reasons == ()
+    assert choose(catalog_of(first)).reasons == ()

@@ -1,4 +1,4 @@
-"""One recovery of one cluster at a time, on stores of every kind; and which one a command means."""
+"""The recovery lock, and selecting a recovery if a command specifies no ID."""
 
 from __future__ import annotations
 
@@ -15,84 +15,85 @@ from etcd_dr.workflows.journal.store import StoreJournal
 from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
 
-ALICE = RecoveryLock(recovery_id="r1", by="alice@home", place="/state", since=MORNING)
-BOB = RecoveryLock(recovery_id="r2", by="bob@office", place="/state", since=MORNING)
+ALICE_LOCK = RecoveryLock(recovery_id="r1", by="alice@home", place="/state", since=MORNING)
+BOB_LOCK = RecoveryLock(recovery_id="r2", by="bob@office", place="/state", since=MORNING)
 
 
-def test_first_one_gets_the_lock_and_the_second_learns_who_has_it() -> None:
-    archive = FakeEnvironment().archive
+def test_second_recovery_is_rejected_with_details_of_the_lock_holder(env: FakeEnvironment) -> None:
+    archive = env.archive
 
-    assert acquire_lock(archive, ALICE).is_atomic
+    assert acquire_lock(archive, ALICE_LOCK).is_atomic
     with pytest.raises(RecoveryLocked) as raised:
-        acquire_lock(archive, BOB)
+        acquire_lock(archive, BOB_LOCK)
 
-    assert read_lock(archive) == ALICE
+    assert read_lock(archive) == ALICE_LOCK
     since = format_rfc3339_exact(MORNING)
     assert raised.value.context == {"recovery_id": "r1", "by": "alice@home", "place": "/state", "since": since}
 
 
-def test_without_conditional_writes_a_writer_that_slips_through_is_noticed() -> None:
-    world = FakeEnvironment()
-    world.store = FakeObjectStore(put_if_absent=False)
+def test_detects_an_overwritten_lock_without_conditional_writes(env: FakeEnvironment) -> None:
+    env.store = FakeObjectStore(put_if_absent=False)
 
-    assert not acquire_lock(world.archive, ALICE).is_atomic
-    world.store.plant(lock_key(world.layout), BOB.model_dump_json().encode())
+    assert not acquire_lock(env.archive, ALICE_LOCK).is_atomic
+    env.store.plant(lock_key(env.layout), BOB_LOCK.model_dump_json().encode())
 
     with pytest.raises(RecoveryLocked):
-        acquire_lock(world.archive, ALICE)
+        acquire_lock(env.archive, ALICE_LOCK)
 
 
-def test_holder_needs_no_word_to_come_back_and_others_take_over_the_same_recovery_only() -> None:
-    archive = FakeEnvironment().archive
-    acquire_lock(archive, ALICE)
+def test_holder_can_reacquire_and_others_can_take_over_only_the_same_recovery(env: FakeEnvironment) -> None:
+    archive = env.archive
+    acquire_lock(archive, ALICE_LOCK)
 
-    again = acquire_lock(archive, ALICE.model_copy(update={"since": MORNING.replace(hour=5)}))
-    taken = acquire_lock(archive, BOB.model_copy(update={"recovery_id": "r1"}), take_over=True)
+    reacquired = acquire_lock(archive, ALICE_LOCK.model_copy(update={"since": MORNING.replace(hour=5)}))
+    takeover = acquire_lock(archive, BOB_LOCK.model_copy(update={"recovery_id": "r1"}), take_over=True)
 
-    assert (again.taken_from, again.lock.since, taken.taken_from) == (None, MORNING, ALICE)
+    assert reacquired.taken_from is None
+    assert reacquired.lock.since == MORNING
+    assert takeover.taken_from == ALICE_LOCK
     with pytest.raises(RecoveryLocked):
-        acquire_lock(archive, BOB, take_over=True)
+        acquire_lock(archive, BOB_LOCK, take_over=True)
 
 
-@pytest.mark.parametrize("deletes", [True, False])
-def test_own_lock_is_released_also_where_the_store_refuses_to_delete(deletes: bool) -> None:
-    world = FakeEnvironment()
-    acquire_lock(world.archive, ALICE)
-    if not deletes:
-        world.store.fail("delete", ObjectLocked("under retention"))
+@pytest.mark.parametrize("can_delete", [True, False])
+def test_holder_releases_the_lock_even_if_the_store_denies_deletion(env: FakeEnvironment, can_delete: bool) -> None:
+    acquire_lock(env.archive, ALICE_LOCK)
+    if not can_delete:
+        env.store.fail("delete", ObjectLocked("under retention"))
 
-    assert [release_lock(world.archive, each.recovery_id) for each in (BOB, ALICE, ALICE)] == [False, True, False]
-    assert read_lock(world.archive) is None
-    assert acquire_lock(world.archive, BOB).lock == read_lock(world.archive) == BOB
+    assert release_lock(env.archive, BOB_LOCK.recovery_id) is False
+    assert release_lock(env.archive, ALICE_LOCK.recovery_id) is True
+    assert release_lock(env.archive, ALICE_LOCK.recovery_id) is False
+    assert read_lock(env.archive) is None
+    assert acquire_lock(env.archive, BOB_LOCK).lock == read_lock(env.archive) == BOB_LOCK
 
 
-def test_lock_that_does_not_parse_is_nobodys_to_break() -> None:
-    world = FakeEnvironment()
-    world.store.plant(lock_key(world.layout), b"{}")
+def test_malformed_lock_is_reported_instead_of_replaced(env: FakeEnvironment) -> None:
+    env.store.plant(lock_key(env.layout), b"{}")
 
     with pytest.raises(JournalDamaged) as raised:
-        acquire_lock(world.archive, ALICE)
+        acquire_lock(env.archive, ALICE_LOCK)
 
-    assert lock_key(world.layout) in raised.value.subject
+    assert lock_key(env.layout) in raised.value.subject
 
 
-def journal_of(*last_entries: str) -> StoreJournal:
-    """Return recoveries r1, r2, ..., each of which came as far as an entry of this kind."""
+def journal_of(*last_kinds: EntryKind) -> StoreJournal:
+    """Return a journal with the recoveries r1, r2 and so on, whose last entries have the given kinds."""
     journal = StoreJournal(FakeEnvironment().archive)
-    for place, last in enumerate(last_entries, start=1):
-        journal.create(made_plan(f"r{place}"))
-        for number, kind in enumerate(("begun", last), start=1):
-            journal.append(JournalEntry(recovery_id=f"r{place}", number=number, at=MORNING, kind=EntryKind(kind)))
+    for index, last_kind in enumerate(last_kinds, start=1):
+        journal.create(made_plan(f"r{index}"))
+        for number, kind in enumerate((EntryKind.BEGUN, last_kind), start=1):
+            journal.append(JournalEntry(recovery_id=f"r{index}", number=number, at=MORNING, kind=kind))
     return journal
 
 
-def test_the_one_that_has_not_ended_is_meant() -> None:
-    """What has ended is history, unless it holds the lock: then its report is still to be done."""
-    assert select_recovery_id(journal_of("finished", "finished", "intent"), None) == "r3"
-    assert select_recovery_id(journal_of("finished"), None) is None
-    assert select_recovery_id(journal_of("finished", "finished"), None) is None
-    assert select_recovery_id(journal_of("finished", "finished"), None, lock=ALICE) == "r1"
+def test_selects_the_only_unfinished_recovery() -> None:
+    """A finished recovery is selected only if it holds the lock, because its report still has to be written."""
+    assert select_recovery_id(journal_of(EntryKind.FINISHED, EntryKind.FINISHED, EntryKind.INTENT), None) == "r3"
+    assert select_recovery_id(journal_of(EntryKind.FINISHED), None) is None
+    assert select_recovery_id(journal_of(EntryKind.FINISHED, EntryKind.FINISHED), None) is None
+    assert select_recovery_id(journal_of(EntryKind.FINISHED, EntryKind.FINISHED), None, lock=ALICE_LOCK) == "r1"
     with pytest.raises(RecoveryError, match="no recoveries found"):
         select_recovery_id(journal_of(), None)
     with pytest.raises(RecoveryError, match="2 of 3 recoveries are unfinished: r2"):
-        select_recovery_id(journal_of("finished", "intent", "intent"), None)
+        select_recovery_id(journal_of(EntryKind.FINISHED, EntryKind.INTENT, EntryKind.INTENT), None)
