@@ -1,9 +1,10 @@
-"""The world of stories about carrying out a recovery: nodes, a cluster that comes up, a journal.
+"""A harness that runs, resumes and aborts recovery plans on fake nodes.
 
-world = RecoveryHarness(tmp_path)
-world.stop_at("place_data")
-world.resume()
-assert world.is_recovered()
+Example:
+
+    recovery.stop_at("place_data")
+    recovery.resume()
+    assert recovery.is_recovered()
 """
 
 from __future__ import annotations
@@ -13,7 +14,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, cached_property
 from pathlib import Path
-from typing import Any
 
 import pytest
 from crc32c import crc32c
@@ -23,11 +23,12 @@ from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.adapters.local_files import AtomicFileSink
+from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NO_MISSING_COMPANIONS, Candidate, MissingCompanions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
@@ -36,7 +37,11 @@ from etcd_dr.domain.recovery.planner import build_plan
 from etcd_dr.errors import Cancelled, EtcdDrError, StepFailed
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import MemberRestoreRequest
+from etcd_dr.wiring.recovery import recovery_journal
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.copies.outcome import CopyDestination
+from etcd_dr.workflows.copies.snapshots import copy_snapshots
 from etcd_dr.workflows.journal.store import MirroredJournal, OnEntry, StoreJournal
 from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
@@ -47,42 +52,48 @@ from fakes.etcd import FakeMember
 from fakes.etcd_database import EtcdDatabase
 from fakes.kubernetes import FakeKubernetes
 from fakes.login import FakeLogin
+from fakes.object_store import FakeObjectStore
 from fakes.restorer import FakeRestorer
 
-ALICE, BOB = "alice@home", "bob@office"
+ALICE = "alice@home"
+BOB = "bob@office"
 NODES = ("cp1", "cp2", "cp3")
+OTHER_LOCK = RecoveryLock(recovery_id="20260820T050000Z-00000000000b", by=BOB, place="/state", since=MORNING)
+"""The lock of an unrelated recovery."""
+
+_OLD_CLUSTER_ID = 0xCDF818194E3A8C32
+_KEY_COUNT = 20
 
 
-class TrueRestorer(FakeRestorer):
-    """Makes data directories that can be proven: the source's database and a WAL with the ids that etcd computes."""
+class VerifiableRestorer(FakeRestorer):
+    """Builds data directories that pass verification: the source database and a WAL with the expected IDs."""
 
-    restores: EtcdDatabase | None = None
-    """What the source has, where a test has changed it."""
+    source_database: EtcdDatabase | None = None
+    """The content of the restore source, or None for the harness's default database."""
 
-    def _make(self, order: MemberRestoreRequest) -> None:
-        super()._make(order)
-        cluster_id, members = expected_ids(order.initial_cluster, order.token)
-        wal = order.data_dir / "member" / "wal"
+    def _make(self, request: MemberRestoreRequest) -> None:
+        super()._make(request)
+        cluster_id, members = expected_ids(request.initial_cluster, request.token)
+        wal = request.data_dir / "member" / "wal"
         wal.mkdir()
-        (wal / "0000000000000000-0000000000000000.wal").write_bytes(wal_head(members[order.name], cluster_id))
-        if order.bump_revision and order.database is None:
-            by, other = order.bump_revision, self.restores
-            raised = _raised(by) if other is None else raised_file(other, by)
-            (order.data_dir / "member" / "snap" / "db").write_bytes(raised)
-
-
-_KEYS = 20
+        (wal / "0000000000000000-0000000000000000.wal").write_bytes(wal_head(members[request.name], cluster_id))
+        if request.bump_revision and request.database is None:
+            if self.source_database is None:
+                body = _bumped_default_database(request.bump_revision)
+            else:
+                body = _bumped_database(self.source_database, request.bump_revision)
+            (request.data_dir / "member" / "snap" / "db").write_bytes(body)
 
 
 @cache
-def _raised(by: int) -> bytes:
-    return raised_file(EtcdDatabase.of_keys(_KEYS), by)
+def _bumped_default_database(bump: int) -> bytes:
+    return _bumped_database(EtcdDatabase.of_keys(_KEY_COUNT), bump)
 
 
-def raised_file(database: EtcdDatabase, by: int) -> bytes:
-    """Return the database as a restore that raises the revision leaves it."""
+def _bumped_database(database: EtcdDatabase, bump: int) -> bytes:
+    """Return the database file after a restore with a revision bump."""
     database = database.copy()
-    database.raise_revision(by)
+    database.raise_revision(bump)
     return database.to_bytes()
 
 
@@ -95,12 +106,12 @@ def made_plan(recovery_id: str = "20260820T030000Z-000000000001", *, by: str = A
 
 
 def when_done(kind: str, act: Callable[[], object]) -> OnEntry:
-    """Return what acts whenever a step of this kind is done."""
+    """Return an `on_entry` callback that calls `action` after each step of the given kind."""
     return lambda entry: act() if entry.kind is EntryKind.DONE and kind in entry.step else None
 
 
 def entry_count(plan: Plan) -> int:
-    """A run without a failure writes its beginning, two entries for each step, and its end."""
+    """Return the journal length of a successful run: a start entry, two entries per step and a final entry."""
     return 2 + 2 * len(plan.steps)
 
 
@@ -126,60 +137,93 @@ def _varint(value: int) -> bytes:
 
 
 class RecoveryHarness(FakeEnvironment):
-    """Three nodes whose data is all gone, one proven snapshot, and writers that still run."""
+    """Three wiped nodes with running API servers, and a store with one verified snapshot.
+
+    The nodes cp1 to cp3 run the members m1 to m3. The assessment is a stub that tests control through attributes. To
+    test the real assessment, use PlanningHarness.
+    """
 
     def __init__(self, directory: Path) -> None:
-        super().__init__(directory, keys=_KEYS)
+        super().__init__(directory, keys=_KEY_COUNT)
         self.plane = FakeControlPlane([_node(name, f"m{number}") for number, name in enumerate(NODES, start=1)])
         self.kubernetes = FakeKubernetes(dict.fromkeys(NODES, True))
-        self.restorer = TrueRestorer()
+        self.restorer = VerifiableRestorer()
         self.login: FakeLogin | None = None
-        self.added: tuple[str, ...] = ()
         self._recoveries = 0
+        self._has_offsite_store = False
+
+        # Values that `assessment` reports.
+        self.assessed_platform = "static-pod"
+        self.quorum = QuorumStatus.LOST_FOR_GOOD
+        self.data_conflict = ""
+        self.verdicts_by_node: dict[str, MemberVerdict] = {}
+        self.revisions_by_node: dict[str, int] = {}
+        self.revisions_ahead_of_database = 500
+
         self.save()
         for node in self.plane.nodes:
             node.wipe()
-        self.follow()
+        self.link_members_to_nodes()
 
     def save(self, database: EtcdDatabase | None = None, *, companions: CompanionRequest | None = None) -> None:
-        """Let the newest snapshot be one of this database, taken before the disaster."""
+        """Start the members, take a snapshot (of `database`, if specified) and stop the members again."""
         if database is not None:
             self.share(database)
-            self.restorer.restores = database
+            self.restorer.source_database = database
         self.start_members()
         self.clock.advance(60)
-        order = TakeSnapshotRequest(reason="on-demand", taken_by="test")
-        self.snapshot = take_snapshot(order, dependencies=replace(self.ports, companions=companions)).snapshot
+        request = TakeSnapshotRequest(reason="on-demand", taken_by="test")
+        self.snapshot = take_snapshot(request, dependencies=replace(self.ports, companions=companions)).snapshot
         for member in self.cluster.members:
             member.stop()
+
+    def add_offsite_store(self) -> None:
+        """Copy the snapshots to a second store, and use both stores for recoveries."""
+        self.offsite_store = FakeObjectStore(now=self.clock.now)
+        self._has_offsite_store = True
+        copy_snapshots([self.main_archive], CopyDestination(self.offsite_archive))
+
+    @property
+    def main_archive(self) -> Archive:
+        return replace(self.archive, name="main")
+
+    @property
+    def offsite_archive(self) -> Archive:
+        return Archive(self.offsite_store, ClusterLayout("second", "prod"), self.context, name="offsite")
+
+    @property
+    def combined_archive(self) -> Archive:
+        return replace(self.main_archive, copies=(self.offsite_archive,))
 
     def start_members(self) -> None:
         for member in self.cluster.members:
             member.start()
 
     def keep_old_data(self) -> None:
-        """Let every node have its data, and two of them their etcd."""
+        """Give every node a data directory of the old cluster, with etcd running on cp1 and cp2."""
         for number, node in enumerate(self.plane.nodes, start=1):
-            node.data = FakeData(database=b"old", cluster_id=0xCDF818194E3A8C32, member_id=number, revision=100)
+            node.data = FakeData(database=b"old", cluster_id=_OLD_CLUSTER_ID, member_id=number, revision=100)
             node.is_running = node.name != "cp3"
 
-    def follow(self) -> None:
-        """Let the members of the cluster come up and go down with the etcd of their nodes."""
+    def link_members_to_nodes(self) -> None:
+        """Start and stop each fake member when etcd is started or stopped on its node."""
         for node, member in zip(self.plane.nodes, self.cluster.members, strict=True):
-            node.on_start = lambda started, member=member: self._come_up(started, member)
+            node.on_start = lambda started, member=member: self._start_member(started, member)
             node.on_stop = lambda _, member=member: member.stop()
 
-    def _come_up(self, node: FakeNode, member: FakeMember) -> None:
+    def _start_member(self, node: FakeNode, member: FakeMember) -> None:
         member.start()
         data = node.data
         if data is None or not data.placed_by:
             return
-        own = boltdb.hash_kv(data.database)
-        member.revision, member.compact_revision = own.revision, own.compact_revision
+        hash_kv = boltdb.hash_kv(data.database)
+        member.revision = hash_kv.revision
+        member.compact_revision = hash_kv.compact_revision
         member.database = data.database
         if (cluster := self.plan.expected) is not None:
-            [expected] = [each for each in cluster.members if each.node == node.name]
-            member.id, member.cluster_id = int(expected.id, 16), int(cluster.cluster_id, 16)
+            [expected] = [planned for planned in cluster.members if planned.node == node.name]
+            member.id = int(expected.id, 16)
+            member.cluster_id = int(cluster.cluster_id, 16)
             self.cluster.cluster_id = member.cluster_id
         self.cluster.hash_of = lambda revision, compact: _hash_of(data.database, revision, compact)
 
@@ -190,22 +234,21 @@ class RecoveryHarness(FakeEnvironment):
         return Assessment(
             cluster="prod",
             assessed_at=self.clock.now(),
-            platform="static-pod",
-            cluster_id=0xCDF818194E3A8C32,
+            platform=self.assessed_platform,
+            cluster_id=_OLD_CLUSTER_ID,
             members=members,
-            quorum=QuorumStatus.LOST_FOR_GOOD,
-            reason="as it is",
+            quorum=self.quorum,
+            data_conflict=self.data_conflict,
+            reason="set by the test",
             etcd_version="3.5.30",
-            highest_observed_revision=self.database.revision + 500,
+            highest_observed_revision=self.database.revision + self.revisions_ahead_of_database,
         )
 
     def _member(self, node: FakeNode, member: FakeMember) -> MemberAssessment:
-        sight = node.inspect(deadline=1.0)
-        is_wiped = sight.data is None or sight.data.is_empty
+        report = node.inspect(deadline=1.0)
+        is_wiped = report.data is None or report.data.is_empty
         verdict = MemberVerdict.WIPED if is_wiped else MemberVerdict.DOWN
-        if node.name in self.added:
-            verdict = MemberVerdict.NEVER_STARTED
-        launch = sight.etcd
+        launch = report.etcd
         assert launch is not None
         return MemberAssessment(
             name=launch.member_name,
@@ -214,40 +257,41 @@ class RecoveryHarness(FakeEnvironment):
             is_voter=True,
             peer_urls=launch.peer_urls,
             client_urls=launch.client_urls,
-            verdict=verdict,
+            verdict=self.verdicts_by_node.get(node.name, verdict),
+            revision=self.revisions_by_node.get(node.name),
             evidence=("seen",),
             can_be_source=not is_wiped,
-            node_state=ProbeResult(sight),
+            node_state=ProbeResult(report),
             endpoint=member.endpoint,
             version="3.5.30",
         )
 
     @cached_property
     def plan(self) -> Plan:
-        """The plan that is carried out: a restore, unless a story assigns or runs another one."""
+        """The current plan. Defaults to a restore of the newest snapshot."""
         return self.restore_plan()
 
     def restore_plan(self, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
         return self._plan(RecoveryMethod.RESTORE, str(self.snapshot.id), lost_files)
 
     def rebuild_plan(self, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
-        """Return the plan that rebuilds from m1, which has kept its data."""
+        """Return a plan that rebuilds the cluster from m1. If its node cp1 is wiped, give it data first."""
         if self.plane.node("cp1").data is None:
             self.keep_data_of("cp1")
         return self._plan(RecoveryMethod.REBUILD, "m1", lost_files)
 
     def join_plan(self, *names: str) -> Plan:
-        """Return the plan that starts the other nodes, and these, which were added to the list and never started."""
-        self.added = names
+        """Return a plan that starts the cluster. The members on the given nodes were added, but never started."""
+        self.verdicts_by_node |= dict.fromkeys(names, MemberVerdict.NEVER_STARTED)
         for node in self.plane.nodes:
             if node.name not in names:
                 self.keep_data_of(node.name)
         return self._plan(RecoveryMethod.START, "")
 
     def keep_data_of(self, name: str) -> None:
-        """Let this node have the whole database still, with its etcd down."""
+        """Give the node an intact database without starting etcd."""
         body = self.database.to_bytes()
-        self.plane.node(name).data = FakeData(database=body, cluster_id=0xCDF818194E3A8C32, revision=_KEYS)
+        self.plane.node(name).data = FakeData(database=body, cluster_id=_OLD_CLUSTER_ID, revision=_KEY_COUNT)
 
     def _plan(self, way: RecoveryMethod, target: str, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
         self._recoveries = number = self._recoveries + 1
@@ -258,20 +302,30 @@ class RecoveryHarness(FakeEnvironment):
         situation = RecoverySituation(self.assessment(), ProbeResult(self.catalog))
         return build_plan(situation, candidate, origin=origin, lost_files=lost_files)
 
-    def facts_now(self) -> PlanFacts:
+    def read_facts(self) -> PlanFacts:
         return extract_plan_facts(self.assessment(), snapshot_id=self.plan.facts.snapshot_id)
 
     def recovery_ports(
         self, *, state: str = "state", without_store: bool = False, journal: JournalStore | None = None
     ) -> RecoveryPorts:
-        """Return the ports of a new process; `state` names its state directory, which another machine has not."""
-        root, self.cancellation = self.directory / state / "recoveries", CancellationSwitch()
-        here: JournalStore = journal or DirectoryJournal(root)
+        """Return the ports of a new process. To simulate another machine, use another `state` directory name."""
+        self.cancellation = CancellationSwitch()
+        root = self.directory / state / "recoveries"
+        tools = replace(self.ports, restorer=self.restorer, files=AtomicFileSink(), login=self.login)
+        if self._has_offsite_store:
+            assert journal is None, "a custom journal is supported only with a single store"
+            archive = self.combined_archive
+            tools = tools.with_archive(archive)
+            journal = recovery_journal(archive, "prod", state_dir=self.directory / state, read_only=False)
+        else:
+            journal = journal or DirectoryJournal(root)
+            if not without_store:
+                journal = MirroredJournal(journal, StoreJournal(self.archive), self.context)
         return RecoveryPorts(
-            tools=replace(self.ports, restorer=self.restorer, files=AtomicFileSink(), login=self.login),
+            tools=tools,
             etcd=self.admins,
             control_plane=self.plane,
-            journal=here if without_store else MirroredJournal(here, StoreJournal(self.archive), self.context),
+            journal=journal,
             workspaces=LocalWorkDirectories(root),
             pause=self._pause,
             kubernetes=self.kubernetes.open,
@@ -285,28 +339,36 @@ class RecoveryHarness(FakeEnvironment):
         self.clock.advance(seconds)
 
     def run(
-        self, plan: Plan | None = None, *, ports: RecoveryPorts | None = None, by: str = ALICE, **watching: OnEntry
+        self,
+        plan: Plan | None = None,
+        *,
+        ports: RecoveryPorts | None = None,
+        by: str = ALICE,
+        on_entry: OnEntry = lambda _: None,
     ) -> RecoveryOutcome:
         self.plan = plan or self.plan
-        return run_plan(self.plan, ports or self.recovery_ports(), by=by, read_facts=self.facts_now, **watching)
+        ports = ports or self.recovery_ports()
+        return run_plan(self.plan, ports, by=by, read_facts=self.read_facts, on_entry=on_entry)
 
-    def fail(self, plan: Plan | None = None, **how: Any) -> StepFailed:
-        """Run, and return the error of the step that fails."""
+    def fail(
+        self, plan: Plan | None = None, *, ports: RecoveryPorts | None = None, on_entry: OnEntry = lambda _: None
+    ) -> StepFailed:
+        """Run the plan, assert that a step fails, and return the error."""
         with pytest.raises(StepFailed) as raised:
-            self.run(plan, **how)
+            self.run(plan, ports=ports, on_entry=on_entry)
         return raised.value
 
     def stop_at(self, call: str, *, node: str = "cp2") -> StepFailed:
-        """Run until a node vanishes at this call."""
+        """Make the node unreachable for one call, run the plan, and return the resulting error."""
         self.plane.node(node).vanish(call)
         return self.fail()
 
     def resume(self, *, state: str = "state", by: str = ALICE, take_over: bool = False) -> RecoveryOutcome:
         ports = self.recovery_ports(state=state)
-        return resume_recovery(self.plan.recovery_id, ports, by=by, take_over=take_over, read_facts=self.facts_now)
+        return resume_recovery(self.plan.recovery_id, ports, by=by, take_over=take_over, read_facts=self.read_facts)
 
     def take_over(self) -> RecoveryOutcome:
-        """Resume as another person, on a machine that has only the store."""
+        """Resume as another user, on a machine that has no local state."""
         return self.resume(state="office", by=BOB, take_over=True)
 
     def abort(self, *, ports: RecoveryPorts | None = None, by: str = ALICE, take_over: bool = False) -> RecoveryOutcome:
@@ -314,8 +376,11 @@ class RecoveryHarness(FakeEnvironment):
 
     @property
     def journal(self) -> Sequence[JournalEntry]:
-        """The plan's journal, as the store has it."""
+        """The journal of the current plan, read from the store."""
         return StoreJournal(self.archive).entries(self.plan.recovery_id)
+
+    def journal_length(self, archive: Archive) -> int:
+        return len(StoreJournal(archive).entries(self.plan.recovery_id))
 
     @property
     def node_calls(self) -> set[str]:
@@ -327,7 +392,8 @@ class RecoveryHarness(FakeEnvironment):
 
     def is_recovered(self) -> bool:
         """Whether every node runs the planned member and its writers, and nothing is locked."""
-        nodes, expected = self.plane.nodes, self.plan.expected.members if self.plan.expected else ()
+        nodes = self.plane.nodes
+        expected = self.plan.expected.members if self.plan.expected else ()
         return (
             all(node.is_running and node.writers["kube-apiserver"] for node in nodes)
             and all(node.data is not None and node.data.placed_by == self.plan.recovery_id for node in nodes)
@@ -350,4 +416,4 @@ def _hash_of(database: bytes, revision: int, compact_revision: int) -> int:
     try:
         return boltdb.hash_kv(database, revision=revision, compact_revision=compact_revision).hash
     except EtcdDrError:
-        return revision  # past the file's end: written since, the same for all members
+        return revision  # The revision is newer than the file. Any hash works if all members return the same value.

@@ -1,16 +1,17 @@
-"""Control-plane nodes in memory, to be bent: wiped, denied, full, slow, vanishing in the middle of a call.
+"""In-memory control-plane nodes with fault injection.
 
-Rules this fake keeps:
-- It behaves as the contract suite asks of the real drivers (tests/contract/test_control_plane.py): calls may be
-  repeated, nothing is deleted, what ran before is remembered by the recovery's id.
-- A data directory is a `FakeData`: ids, a revision, and the database's bytes. `place_data` reads the real directory it
-  is given, so that what was built is what arrives.
-- Nothing sleeps. `slow` calls `on_wait` with the seconds that a call would take and then fails at its deadline.
-- `on_start`, `on_stop` tell a test that etcd was started or stopped, so that a FakeCluster can follow.
+- The fake passes the same contract suite as the real drivers (tests/contract/test_control_plane.py). Calls are
+  idempotent, nothing is deleted, and the previous state is recorded per recovery ID.
+- A `FakeData` represents a data directory. `place_data` reads a real directory, so the node receives the files that the
+  recovery built.
+- Nothing sleeps. A slow node calls `on_wait` with the duration of the call, and fails if that exceeds the deadline.
+- `on_start` and `on_stop` are called when etcd starts or stops, so that a test can update its FakeCluster.
+
+Example:
 
     plane = FakeControlPlane.of("cp1", "cp2", "cp3")
-    plane.node("cp2").vanish("place_data", halfway=True)      # once; the next call finds the node again
-    plane.node("cp3").deny()                                  # every call, until `allow()`
+    plane.node("cp2").vanish("place_data", halfway=True)  # Fails once.
+    plane.node("cp3").deny()  # Fails every call.
 """
 
 from __future__ import annotations
@@ -38,11 +39,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class FakeData:
-    """What lies in a data directory. `placed_by` is the recovery that placed it, empty for what was there.
-
-    `is_unused`: only what a first start makes before anything of a cluster is written. `entries`: the index applied last, None: as
-    many as revisions.
-    """
+    """The contents of a data directory."""
 
     database: bytes = b"database"
     cluster_id: int | None = 0xC1
@@ -51,14 +48,17 @@ class FakeData:
     has_wal: bool = True
     damage: str = ""
     is_unused: bool = False
+    """True if etcd created the directory but never wrote cluster data to it."""
     placed_by: str = ""
+    """The ID of the recovery that installed the directory, if any."""
     files: Mapping[str, bytes] = field(default_factory=dict)
     entries: int | None = None
+    """The last applied Raft index. Defaults to the revision."""
 
 
 @dataclass
 class FakeFault:
-    """What goes wrong, how often, and whether the work was done before it did."""
+    """An error for the next `times` calls. If `halfway` is true, each call takes effect before it fails."""
 
     error: EtcdDrError
     times: int
@@ -66,7 +66,7 @@ class FakeFault:
 
 
 class FakeNode:
-    """Implements ports.control_plane.Node; every field may be changed by a test. `calls` tells what was asked."""
+    """Implements ports.control_plane.Node. Tests can set any attribute. `calls` records the calls in order."""
 
     def __init__(self, name: str, *, launch: LaunchConfig | None = None, data: FakeData | None = None) -> None:
         self._name = name
@@ -82,14 +82,14 @@ class FakeNode:
         self.held_open: FakeData | None = None
         self.is_running = True
         self.is_written_to = False
-        """Its database changes while somebody looks, so that nothing can be read of it while etcd runs."""
+        """If true, the database changes during an inspection and cannot be read while etcd is running."""
         self.addresses = frozenset({"127.0.0.1"})
         self.sought_at: tuple[str, ...] = ()
-        """The peer URLs by which the members know the one whose data this is; empty: those of its launch."""
+        """This member's peer URLs in the member list. Defaults to the URLs in `launch`."""
         self.listed: Mapping[int, tuple[str, ...]] = {}
-        """All members that its database knows, where a test needs more than this one."""
+        """The peer URLs of all members in the database. Defaults to this member only."""
         self.stored: StoredMembers | None = None
-        """The same with their votes, as the database and raft in it have them."""
+        """The full membership in the database, including the Raft voters and learners."""
         self.writers: dict[str, bool] = {"kube-apiserver": True}
         self.writer_logs: dict[str, tuple[str, ...]] = {}
         self.has_kubelet = True
@@ -111,48 +111,53 @@ class FakeNode:
         self._memory: dict[str, dict[str, object]] = {}
         self._faults: dict[str, FakeFault] = {}
 
-    # Bending it
+    # Fault injection
 
     def wipe(self) -> None:
-        """Lose the data directory, and what was set aside beside it, as a lost disk would."""
+        """Simulate a lost disk: remove the data directory and all directories that were set aside."""
         self.data = None
         self.aside.clear()
-        self.is_running, self.held_open = False, None
+        self.is_running = False
+        self.held_open = None
 
     def delete_files(self) -> None:
-        """Delete the data under the running process, which goes on with what it holds open."""
-        self.data, self.held_open = None, self.data
+        """Delete the data directory while etcd keeps running with its open files."""
+        self.held_open = self.data
+        self.data = None
 
     def delete_wal(self) -> None:
-        """Delete the log alone under the running process."""
+        """Delete only the WAL while etcd keeps running."""
         self.held_open = self._existing()
         self.data = replace(self.held_open, has_wal=False)
 
     def vanish(self, call: str = "", *, times: int = 1, halfway: bool = False) -> None:
-        """Be unreachable for the next call of that name, or any; `halfway`: the work was done, the answer is lost."""
+        """Raise NodeUnreachable from the next call with this name (by default, from any call).
+
+        If `halfway` is true, the call takes effect and only the response is lost.
+        """
         self.fail(call, NodeUnreachable("the connection was lost", subject=self._name), times=times, halfway=halfway)
 
     def deny(self, call: str = "", *, times: int = 1_000_000) -> None:
-        """Refuse us."""
+        """Raise NodeDenied from calls with this name (by default, from all calls)."""
         self.fail(call, NodeDenied("permission denied", subject=self._name), times=times)
 
     def fill_disk(self, *, free_bytes: int = 0) -> None:
-        """Leave so much room; data that is larger cannot be placed."""
+        """Set the free disk space. `place_data` fails if the data does not fit."""
         self.free_bytes = free_bytes
 
     def slow(self, seconds: float) -> None:
-        """Take so long for every call; beyond a call's deadline it fails."""
+        """Set the duration of every call. A call fails if the duration exceeds its deadline."""
         self.seconds_per_call = seconds
 
     def fail(self, call: str, error: EtcdDrError, *, times: int = 1, halfway: bool = False) -> None:
         self._faults[call] = FakeFault(error, times, halfway)
 
     def allow(self) -> None:
-        """Take every fault back."""
+        """Remove all injected errors and delays."""
         self._faults.clear()
         self.seconds_per_call = 0.0
 
-    # The port
+    # The Node interface
 
     @property
     def name(self) -> str:
@@ -163,19 +168,19 @@ class FakeNode:
         return f"fake {self._name}"
 
     def inspect(self, *, deadline: float) -> NodeReport:
-        return self._do("look", deadline, self._look)
+        return self._call("look", deadline, self._look)
 
     def free_disk_bytes(self, *, deadline: float) -> int | None:
-        return self._do("room", deadline, lambda: self.free_bytes)
+        return self._call("free_disk_bytes", deadline, lambda: self.free_bytes)
 
     def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
         def fence() -> tuple[str, ...]:
-            running = tuple(name for name, runs in self.writers.items() if runs)
+            running = tuple(name for name, is_running in self.writers.items() if is_running)
             names = self._remember(recovery_id, "writers", running)
             self.writers = dict.fromkeys(self.writers, False)
             return names
 
-        return self._do("fence_writers", deadline, fence)
+        return self._call("fence_writers", deadline, fence)
 
     def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
         def lift() -> tuple[str, ...]:
@@ -183,36 +188,37 @@ class FakeNode:
             self.writers.update(dict.fromkeys(names, True))
             return names
 
-        return self._do("lift_fence", deadline, lift)
+        return self._call("lift_fence", deadline, lift)
 
     def start_writers(self, *, recovery_id: str, deadline: float) -> None:
         self.lift_fence(recovery_id=recovery_id, deadline=deadline)
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
-        return self._do("writer_log", deadline, lambda: self.writer_logs.get(name, ()))
+        return self._call("writer_log", deadline, lambda: self.writer_logs.get(name, ()))
 
     def restart_kubelet(self, *, deadline: float) -> bool:
         def restart() -> bool:
             self.kubelet_restarts += self.has_kubelet
             return self.has_kubelet
 
-        return self._do("restart_kubelet", deadline, restart)
+        return self._call("restart_kubelet", deadline, restart)
 
     def api_access(self, *, deadline: float) -> ApiAccess | None:
-        return self._do("api_access", deadline, lambda: self.api)
+        return self._call("api_access", deadline, lambda: self.api)
 
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
         def stop() -> bool:
-            ran = self._remember(recovery_id, "ran", self.is_running)
+            was_running = self._remember(recovery_id, "ran", self.is_running)
             if self.is_running:
-                self.is_running, self.held_open = False, None
+                self.is_running = False
+                self.held_open = None
                 self.on_stop(self)
-            return ran
+            return was_running
 
-        return self._do("stop_etcd", deadline, stop)
+        return self._call("stop_etcd", deadline, stop)
 
     def is_etcd_running(self, *, deadline: float) -> bool:
-        return self._do("etcd_runs", deadline, lambda: self.is_running)
+        return self._call("is_etcd_running", deadline, lambda: self.is_running)
 
     def start_etcd(
         self, *, recovery_id: str, joins: Mapping[str, Sequence[str]] | None = None, deadline: float
@@ -225,41 +231,43 @@ class FakeNode:
             if joins is not None:
                 if self.launch is not None and self.launch.problem:
                     raise NodeFault(f"etcd cannot be started to join: {self.launch.problem}", subject=self._name)
-                self.joins, self.joined_for = dict(joins), recovery_id
+                self.joins = dict(joins)
+                self.joined_for = recovery_id
             if self.data is None:
                 self.data = FakeData(database=b"", revision=1, cluster_id=None, member_id=None)
             self.is_running = True
             self.on_start(self)
 
-        self._do("start_etcd", deadline, start)
+        self._call("start_etcd", deadline, start)
 
     def restore_launch_settings(self, *, recovery_id: str, deadline: float) -> None:
         def restore() -> None:
             if self.joined_for == recovery_id:
-                self.joins, self.joined_for = None, ""
+                self.joins = None
+                self.joined_for = ""
 
-        self._do("restore_launch", deadline, restore)
+        self._call("restore_launch_settings", deadline, restore)
 
     def export_data(self, write: Write, *, deadline: float) -> None:
         def export() -> None:
             data = self._existing()
             directory = self._directory().lstrip("/")
             files = data.files or {"member/snap/db": data.database, "member/wal/0.wal": b"wal"}
-            whole = io.BytesIO()
-            with tarfile.open(fileobj=whole, mode="w") as archive:
+            buffer = io.BytesIO()
+            with tarfile.open(fileobj=buffer, mode="w") as archive:
                 for name, body in sorted(files.items()):
                     entry = tarfile.TarInfo(f"{directory}/{name}")
                     entry.size = len(body)
                     archive.addfile(entry, io.BytesIO(body))
-            write(whole.getvalue())
+            write(buffer.getvalue())
 
-        self._do("export_data", deadline, export)
+        self._call("export_data", deadline, export)
 
     def read_database(self, write: Write, *, deadline: float) -> None:
         def read() -> None:
             write((self.held_open if self.data is None and self.held_open else self._existing()).database)
 
-        self._do("read_database", deadline, read)
+        self._call("read_database", deadline, read)
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
         def set_aside() -> str | None:
@@ -268,10 +276,11 @@ class FakeNode:
                 return name
             if self.data is None or self.data.placed_by == recovery_id:
                 return None
-            self.aside[recovery_id], self.data = self.data, None
+            self.aside[recovery_id] = self.data
+            self.data = None
             return name
 
-        return self._do("set_data_aside", deadline, set_aside)
+        return self._call("set_data_aside", deadline, set_aside)
 
     def place_data(self, source: Path, *, recovery_id: str, deadline: float) -> DataState:
         def place() -> DataState:
@@ -292,10 +301,10 @@ class FakeNode:
             )
             return self._data_sight()
 
-        return self._do("place_data", deadline, place)
+        return self._call("place_data", deadline, place)
 
     def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
-        def put_back() -> bool:
+        def revert() -> bool:
             before = self.aside.pop(recovery_id, None)
             if before is None and (self.data is None or self.data.placed_by != recovery_id):
                 return False
@@ -304,7 +313,7 @@ class FakeNode:
             self.data = before
             return True
 
-        return self._do("put_data_back", deadline, put_back)
+        return self._call("revert_data", deadline, revert)
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes | None:
         def read() -> bytes | None:
@@ -313,7 +322,7 @@ class FakeNode:
                 raise NodeFault(f"is larger than {limit_bytes} bytes", subject=f"{self._name}:{path}")
             return body
 
-        return self._do("read_file", deadline, read)
+        return self._call("read_file", deadline, read)
 
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
         def put() -> bool:
@@ -321,22 +330,23 @@ class FakeNode:
             self.files.setdefault(path, body)
             return is_new
 
-        return self._do("put_file", deadline, put)
+        return self._call("put_file", deadline, put)
 
     def replace_file(self, path: str, body: bytes, *, mode: int, recovery_id: str, deadline: float) -> bool:
-        def replace_it() -> bool:
-            aside, own = f"{path}.{aside_suffix(recovery_id)}", self.files.get(path)
-            if own == body:
+        def overwrite() -> bool:
+            aside = f"{path}.{aside_suffix(recovery_id)}"
+            current = self.files.get(path)
+            if current == body:
                 return False
-            if own is not None and self.files.setdefault(aside, own) != own:
-                raise NodeFault(f"{path} was written anew", subject=self._name)
+            if current is not None and self.files.setdefault(aside, current) != current:
+                raise NodeFault(f"{path} changed after it was set aside", subject=self._name)
             self.files[path] = body
             return True
 
-        return self._do("replace_file", deadline, replace_it)
+        return self._call("replace_file", deadline, overwrite)
 
     def revert_file(self, path: str, *, recovery_id: str, deadline: float) -> bool:
-        def bring_back() -> bool:
+        def revert() -> bool:
             aside = f"{path}.{aside_suffix(recovery_id)}"
             if aside not in self.files:
                 return False
@@ -345,23 +355,23 @@ class FakeNode:
             self.files[path] = self.files.pop(aside)
             return True
 
-        return self._do("bring_file_back", deadline, bring_back)
+        return self._call("revert_file", deadline, revert)
 
     def close(self) -> None:
         self.closed = True
 
-    def _do(self, call: str, deadline: float, work: Callable[[], T]) -> T:
+    def _call(self, call: str, deadline: float, operation: Callable[[], T]) -> T:
         self.calls.append(call)
         if self.seconds_per_call:
             self.on_wait(min(self.seconds_per_call, deadline))
             if self.seconds_per_call > deadline:
-                raise NodeUnreachable(f"no answer within {deadline:g} s", subject=self._name)
+                raise NodeUnreachable(f"no response within {deadline:g} s", subject=self._name)
         fault = self._faults.get(call) or self._faults.get("")
         if fault is None or fault.times == 0:
-            return work()
+            return operation()
         fault.times -= 1
         if fault.halfway:
-            work()
+            operation()
         raise fault.error
 
     def _look(self) -> NodeReport:
@@ -400,20 +410,20 @@ class FakeNode:
             database_bytes=len(data.database),
             cluster_id=data.cluster_id,
             member_id=data.member_id,
-            peek=self._peeked(data) if can_peek else None,
+            peek=self._peek(data) if can_peek else None,
             damage=data.damage,
             set_aside=aside,
             has_deleted_open_files=self.is_running and self.held_open is not None and not data.has_wal,
             is_unused=data.is_unused,
         )
 
-    def _peeked(self, data: FakeData) -> DatabasePeek:
-        known = self.sought_at or (self.launch.peer_urls if self.launch is not None else ())
+    def _peek(self, data: FakeData) -> DatabasePeek:
+        peer_urls = self.sought_at or (self.launch.peer_urls if self.launch is not None else ())
         if self.stored is not None:
             urls = {member.id: member.peer_urls for member in self.stored.members}
             return DatabasePeek(data.revision or 1, data.revision, 1, urls, self.stored.members, self.stored.raft)
         entries = data.entries or data.revision
-        return DatabasePeek(data.revision or 1, entries, 1, self.listed or {data.member_id or 0: known})
+        return DatabasePeek(data.revision or 1, entries, 1, self.listed or {data.member_id or 0: peer_urls})
 
     def _directory(self) -> str:
         return self.launch.data_dir if self.launch is not None else "/var/lib/etcd"
@@ -423,14 +433,14 @@ class FakeNode:
             raise NodeFault("does not exist on the node", subject=f"{self._name}:{self._directory()}")
         return self.data
 
-    def _remember(self, recovery_id: str, what: str, value: T) -> T:
-        return self._memory.setdefault(recovery_id, {}).setdefault(what, value)  # type: ignore[return-value]  # what was put in
+    def _remember(self, recovery_id: str, key: str, value: T) -> T:
+        return self._memory.setdefault(recovery_id, {}).setdefault(key, value)  # type: ignore[return-value]
 
-    def _remembered(self, recovery_id: str, what: str, default: T) -> T:
-        return self._memory.get(recovery_id, {}).get(what, default)  # type: ignore[return-value]  # what was put in
+    def _remembered(self, recovery_id: str, key: str, default: T) -> T:
+        return self._memory.get(recovery_id, {}).get(key, default)  # type: ignore[return-value]
 
     def learn(self, **changes: object) -> None:
-        """Change fields of the data in place, such as the ids that etcd writes once it has started."""
+        """Update fields of the node's FakeData, such as the IDs that etcd writes after it starts."""
         self.data = replace(self._existing(), **changes)  # type: ignore[arg-type]  # fields of FakeData
 
 
@@ -443,7 +453,8 @@ class FakeControlPlane:
         self.is_held = False
 
     def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:
-        was_held, self.is_held = self.is_held, self.platform == "pods"
+        was_held = self.is_held
+        self.is_held = self.platform == "pods"
         return self.is_held and not was_held
 
     def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
@@ -455,7 +466,7 @@ class FakeControlPlane:
 
     @classmethod
     def of(cls, *names: str, platform: str = "static-pod") -> FakeControlPlane:
-        """Return healthy nodes of one cluster, with member ids 1, 2, ..."""
+        """Return healthy nodes of one cluster, with member IDs starting at 1."""
         nodes = [FakeNode(name, data=FakeData(member_id=number)) for number, name in enumerate(names, start=1)]
         return cls(nodes, platform=platform)
 
@@ -474,5 +485,5 @@ class FakeControlPlane:
 def _files(source: Path) -> dict[str, bytes]:
     files = {str(path.relative_to(source)): path.read_bytes() for path in sorted(source.rglob("*")) if path.is_file()}
     if "member/snap/db" not in files or not any(name.startswith("member/wal/") for name in files):
-        raise FileUnreadable("is not a whole data directory: it has no database or no WAL", subject=str(source))
+        raise FileUnreadable("is not a complete data directory: it has no database or no WAL", subject=str(source))
     return files

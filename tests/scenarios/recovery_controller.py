@@ -1,14 +1,14 @@
-"""An EtcdRecovery `night` over the nodes of RecoveryHarness, which are pods here. Each `settle` is a new process."""
+"""Runs the controller for EtcdRecovery resources against the fake nodes of a RecoveryHarness."""
 
 from __future__ import annotations
 
 import json
 import re
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
+from functools import partial
 from typing import Any
 
 from prometheus_client import CollectorRegistry
@@ -19,10 +19,10 @@ from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails, RecoverySpec
-from etcd_dr.domain.operator.recovery_requests import details_of, spec_of
-from etcd_dr.domain.operator.requests import RequestKind, RequestResource, RequestSpec
-from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, UserDeclaration
+from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails
+from etcd_dr.domain.operator.recovery_requests import details_of
+from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestResource
+from etcd_dr.domain.recovery.assessment import AssessmentInput, UserDeclaration
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import IdentityMissing
@@ -31,13 +31,13 @@ from etcd_dr.operator.recoveries import RecoveryController
 from etcd_dr.operator.requests import RequestDependencies
 from etcd_dr.operator.status import StatusBoard
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.operator import Term
+from etcd_dr.ports.operator import RequestApi, Term
 from etcd_dr.wiring.session import ConfiguredSessionDependencies
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.plan import AssessmentResult, propose_recovery
 from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
+from fakes.control_plane import FakeNode
 from fakes.leadership import FakeLeadership
-from fakes.request_api import FakeRequestApi
 from fakes.until import until
 
 _CONFIG = """
@@ -47,122 +47,147 @@ encryption: {enabled: false}
 """
 
 
+def spec_patches(hint: str) -> list[dict[str, Any]]:
+    """Return the `spec` of each `kubectl patch` command in the hint."""
+    return [json.loads(shlex.split(command)[-1])["spec"] for command in re.findall(r"kubectl .*'", hint)]
+
+
 @dataclass(frozen=True, kw_only=True)
-class WorldSession(RecoverySession):
-    world: RequestedRecovery
+class _HarnessSession(RecoverySession):
+    """A session that gets its assessment and its ports from a RecoveryHarness."""
+
+    recovery: RecoveryHarness
+    volume_name: str
+    key_error: IdentityMissing | None
+    on_assessment: Callable[[], None]
 
     def assess(self, choice: RecoveryChoice) -> RecoveryOverview:
-        survey = self._assess_cluster(choice.statements)
-        key_error = IdentityMissing(self.world.key_problem) if self.world.key_problem else None
-        return RecoveryOverview(survey, propose_recovery(survey, options=choice.options), key_error=key_error)
+        result = self._assess_cluster(choice.statements)
+        return RecoveryOverview(result, propose_recovery(result, options=choice.options), key_error=self.key_error)
 
     def plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None = None) -> Plan:
-        self.world.plan = RecoverySession.plan(self, overview, options)
-        return self.world.plan
+        self.recovery.plan = RecoverySession.plan(self, overview, options)
+        return self.recovery.plan
 
     def ports(self) -> RecoveryPorts:
-        ports = self.world.recovery_ports(state=self.world.volume)
+        ports = self.recovery.recovery_ports(state=self.volume_name)
         return replace(ports, tools=replace(ports.tools, context=self.context))
 
     def _assess_cluster(self, statements: Mapping[str, UserDeclaration], trusting: object = None) -> AssessmentResult:
-        now, world = self.context.clock.now(), self.world
-        world.happens("look")
-        gathered = AssessmentInput("prod", "pods", now, Observation(now, ()), (), ProbeResult(world.catalog))
-        return AssessmentResult(world.assessment(), gathered)
+        now = self.context.clock.now()
+        self.on_assessment()
+        inputs = AssessmentInput("prod", "pods", now, Observation(now, ()), (), ProbeResult(self.recovery.catalog))
+        return AssessmentResult(self.recovery.assessment(), inputs)
 
 
-class RequestedRecovery(RecoveryHarness):
-    """`seen` are fields that an assessment has instead. `volume` names the state directory."""
+class _OneShotHook:
+    """Calls a callback at most once, even if parallel recovery steps fire the hook."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        self.plane.platform, self.volume, self.key_problem = "pods", "volume", ""
-        self.api: Any = FakeRequestApi(self.clock)
-        self.seen: dict[str, object] = {}
-        self.orders: dict[str, Any] = {}
-        self.processes = 0
-        for node in self.plane.nodes:
-            node.on_start = lambda started, act=node.on_start: (act(started), self.happens("start"))
+    def __init__(self) -> None:
+        self._callbacks: list[Callable[[], object]] = []
 
-    def assessment(self) -> Assessment:
-        return replace(super().assessment(), **{"platform": "pods", **self.seen})
+    def add(self, callback: Callable[[], object]) -> None:
+        self._callbacks.append(callback)
 
-    def happens(self, what: str) -> None:
-        self.orders.pop(what, lambda: None)()
+    def fire(self) -> None:
+        try:
+            callback = self._callbacks.pop()
+        except IndexError:
+            return
+        callback()
 
-    def create(self, cluster: str = "prod", **words: object) -> None:
-        self.api.create(RequestSpec(RequestKind.RECOVERY, cluster, "night"))
-        self.say(**words)
 
-    def say(self, **words: object) -> None:
-        """Merge words into the spec."""
-        spec = {name: each for name, each in (spec_of(self.request).model_dump() | words).items() if each is not None}
-        self.api.replace_as_it_is(replace(self.request, recovery_spec=RecoverySpec.model_validate(spec)))
+class ControllerDriver:
+    """Reconciles the only EtcdRecovery in `api`.
 
-    def paste(self, text: str = "", *, nth: int = 0) -> None:
-        """Do what a `kubectl patch` of the next step says, and let the operator answer."""
-        command = re.findall(r"kubectl .*'", text or self.answer.next_step)[nth]
-        self.say(**json.loads(shlex.split(command)[-1])["spec"])
-        self.settle()
+    The operator manages two clusters. It can recover `prod`, whose pods are the harness's nodes, but not `kubeadm`.
+    """
 
-    def settle(self) -> None:
-        """Let a new process make its rounds until nothing changes."""
-        self.processes += 1
-        self.ending = CancellationSwitch()
-        parts = RequestDependencies(
-            section=KubernetesSection(),
-            api=self.api,
-            context=self.context,
-            holder=f"pod-{self.processes}",
-            controllers=dict.fromkeys(("prod", "kubeadm")),
-            board=StatusBoard([]),
-            leadership=FakeLeadership(term=Term("prod", self.ending, self.ending)),
-            metrics=Counters(CollectorRegistry(), REQUEST_COUNTERS),
-        )
-        self.controller, version = RecoveryController(parts, {"prod": self._session}), ""
-        while version != (version := self.hear()):
-            self.controller.reconcile("")
-            self.controller.reconcile("prod")
-
-    def hear(self) -> str:
-        self.controller.watch._apply(self.request, is_deleted=False)
-        return self.request.version
-
-    def pod_ends_at(self, what: str) -> None:
-        def end() -> None:
-            self.ending.cancel("SIGTERM")
-            until(lambda: self.session.context.cancellation.is_cancelled)
-
-        self.orders[what] = end
-
-    def aborted_at(self, what: str) -> None:
-        self.orders[what] = lambda: (self.say(abort=True), self.hear())
-
-    @contextmanager
-    def _session(self, context: Context) -> Iterator[RecoverySession]:
-        [target], state = resolve_all(parse_config(_CONFIG, {}, subject="test")), self.directory / self.volume
-        self.session = WorldSession(
-            target,
-            self.layout.cluster,
-            self.archive.with_context(context),
-            self.plane,
-            context,
-            state,
-            world=self,
-            dependencies=ConfiguredSessionDependencies(),
-        )
-        yield self.session
+    def __init__(self, recovery: RecoveryHarness, api: RequestApi) -> None:
+        self.api = api
+        self.volume_name = "volume"
+        """The name of the operator's state directory."""
+        self.key_error: IdentityMissing | None = None
+        self._recovery = recovery
+        self._pod_count = 0
+        self._assessment_hook = _OneShotHook()
+        self._etcd_start_hook = _OneShotHook()
+        recovery.plane.platform = "pods"
+        recovery.assessed_platform = "pods"
+        for node in recovery.plane.nodes:
+            node.on_start = partial(self._start_member, node.on_start)
 
     @property
     def request(self) -> RequestResource:
-        [found] = self.api.list(RequestKind.RECOVERY).requests
-        return found
+        [request] = self.api.list(RequestKind.RECOVERY).requests
+        return request
 
     @property
-    def answer(self) -> RecoveryResourceDetails:
+    def details(self) -> RecoveryResourceDetails:
         return details_of(self.request)
 
-    @property
-    def stands(self) -> str:
-        """The phase, and the code of an error."""
-        return " ".join(filter(None, (self.request.phase, self.request.failure and self.request.failure.code)))
+    def assert_phase(self, phase: RequestPhase, *, error_code: str | None = None) -> None:
+        request = self.request
+        actual_code = request.failure.code if request.failure else None
+        assert request.phase is phase, f"unexpected phase {request.phase}: {request.failure}"
+        assert actual_code == error_code, f"unexpected error code {actual_code}"
+
+    def on_next_assessment(self, callback: Callable[[], object]) -> None:
+        self._assessment_hook.add(callback)
+
+    def on_next_etcd_start(self, callback: Callable[[], object]) -> None:
+        self._etcd_start_hook.add(callback)
+
+    def reconcile(self) -> None:
+        """Simulate a new operator pod, and reconcile until the resource stops changing."""
+        self._pod_count += 1
+        self._shutdown = CancellationSwitch()
+        dependencies = RequestDependencies(
+            section=KubernetesSection(),
+            api=self.api,
+            context=self._recovery.context,
+            holder=f"pod-{self._pod_count}",
+            controllers=dict.fromkeys(("prod", "kubeadm")),
+            board=StatusBoard([]),
+            leadership=FakeLeadership(term=Term("prod", self._shutdown, self._shutdown)),
+            metrics=Counters(CollectorRegistry(), REQUEST_COUNTERS),
+        )
+        self._controller = RecoveryController(dependencies, {"prod": self._open_session})
+        reconciled_version = ""
+        while (version := self.send_watch_event()) != reconciled_version:
+            self._controller.reconcile("")
+            self._controller.reconcile("prod")
+            reconciled_version = version
+
+    def send_watch_event(self) -> str:
+        """Send the current resource to the controller, and return its resource version."""
+        request = self.request
+        self._controller.watch._apply(request, is_deleted=False)
+        return request.version
+
+    def terminate_pod(self) -> None:
+        """Simulate SIGTERM, and wait until the running recovery is canceled."""
+        self._shutdown.cancel("SIGTERM")
+        until(lambda: self.session.context.cancellation.is_cancelled)
+
+    def _start_member(self, start: Callable[[FakeNode], object], node: FakeNode) -> None:
+        start(node)
+        self._etcd_start_hook.fire()
+
+    @contextmanager
+    def _open_session(self, context: Context) -> Iterator[RecoverySession]:
+        [target] = resolve_all(parse_config(_CONFIG, {}, subject="test"))
+        self.session = _HarnessSession(
+            target,
+            self._recovery.layout.cluster,
+            self._recovery.archive.with_context(context),
+            self._recovery.plane,
+            context,
+            self._recovery.directory / self.volume_name,
+            dependencies=ConfiguredSessionDependencies(),
+            recovery=self._recovery,
+            volume_name=self.volume_name,
+            key_error=self.key_error,
+            on_assessment=self._assessment_hook.fire,
+        )
+        yield self.session

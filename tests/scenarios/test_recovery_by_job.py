@@ -1,4 +1,7 @@
-"""A large snapshot is fetched on the claim by a Job: a real shell, codec and download, and an API that runs the fetcher."""
+"""A Job downloads a large snapshot directly to a PVC.
+
+The shell, codec and download are real. The fake Kubernetes API runs the fetcher in this process.
+"""
 
 from __future__ import annotations
 
@@ -23,151 +26,243 @@ from etcd_dr.config.connections import PodsSection
 from etcd_dr.errors import Cancelled, EtcdDrError, ResourceMissing, StoreError, UnsupportedFormat
 from etcd_dr.ports.object_store import Download
 from real.store_settings import ServedBucket
-from rows import bend, rows
 
 BLOCK = fetcher.BLOCK_BYTES
-PLAIN = random.Random(7).randbytes(20 * BLOCK + 32)
-BUILT = b"meta" + PLAIN[4:-32] + bytes(3 * BLOCK) + b"end"  # changed, without its trailer, and grown
-KEY, OTHER = (pyrage.x25519.Identity.generate() for _ in range(2))
+SNAPSHOT = random.Random(7).randbytes(20 * BLOCK + 32)
+# Like a restore, change the first page, remove the trailer and grow the file.
+RESTORED_DATABASE = b"meta" + SNAPSHOT[4:-32] + bytes(3 * BLOCK) + b"end"
+KEY = pyrage.x25519.Identity.generate()
+OTHER_KEY = pyrage.x25519.Identity.generate()
 
 
-class Claim:
-    """One pod's node over a directory, and its API: a Job runs when its pod is first asked for."""
+class FakeJobApi:
+    """A Kubernetes API for one Job and its Secret. Listing the pods runs the Job."""
 
-    def __init__(self, directory: Path, bucket: ServedBucket) -> None:
-        self.root, self.bucket, self.store, self.built = directory / "claim", bucket, bucket.open(), directory / "built"
-        for name, body in (("snap/db", BUILT), ("wal/0.wal", b"log")):
-            (self.built / "member" / name).parent.mkdir(parents=True)
-            (self.built / "member" / name).write_bytes(body)
-        self.made: list[Any] = []
-        self.is_interrupted, self.format = False, fetcher.FORMAT
-        self.holds(PLAIN)
-        pods: Any = SimpleNamespace(api=self, namespace="shop", path_of=str)
-        serve: Any = lambda at: SimpleNamespace(  # noqa: E731
-            session=at, data_directory=lambda: DataDirectory(at, f"{self.root}/etcd")
-        )
-        shell = LocalShell("etcd-0", location="", cancellation=CancellationSwitch())
-        section = PodsSection(statefulset="etcd", image="etcd-dr:1")
-        keeper = lambda: {"metadata": {"labels": {}}, "spec": {"containers": [{"volumeMounts": []}], "volumes": []}}  # noqa: E731
-        self.node = FetchingPod(shell, serve, pods=pods, section=section, pod_template=keeper, pause=lambda _: None)
-
-    def holds(self, plain: bytes, cut: int = 0) -> None:
-        encoder = EnvelopeEncoder(recipients=parse_recipients(str(key.to_public()) for key in (OTHER, KEY)))
-        body = bytearray()
-        encoder.encode(iter([plain]), body.extend)
-        self.bucket.objects["data"] = bytes(body[: len(body) - cut]), {}
-        key = EnvelopeDecoder([AgeIdentity("", KEY)]).file_key(bytes(body), subject="")
-        self.download = Download(self.store.presign("data", seconds=60), key, encoder.stages[:1], len(plain))
-
-    def place(self) -> int | None:
-        return self.node.place_fetched(self.built, self.download, recovery_id="r1", deadline=600)
+    def __init__(self) -> None:
+        self.resources: list[Any] = []
+        self.deleted: list[Any] = []
+        self.is_interrupted = False
+        self.request_format = fetcher.FORMAT
 
     def create(self, path: str, body: Any) -> Any:
-        self.made.append(json.loads(json.dumps(body)))
-        self.made[-1]["metadata"]["uid"] = f"uid-{len(self.made)}"
-        self.made[-1].get("spec", {})["selector"] = {"matchLabels": {}}
-        return self.made[-1]
+        resource = json.loads(json.dumps(body))
+        self.resources.append(resource)
+        resource["metadata"]["uid"] = f"uid-{len(self.resources)}"
+        resource.get("spec", {})["selector"] = {"matchLabels": {}}
+        return resource
 
     def delete(self, path: str) -> None:
-        self.deleted, self.made = self.made, []
+        self.deleted = self.resources
+        self.resources = []
 
     def get(self, path: str, **query: str) -> Any:
-        if not self.made or self.is_interrupted:
-            raise Cancelled("stopped") if self.made else ResourceMissing("no such Job")
+        if not self.resources:
+            raise ResourceMissing("no such Job")
+        if self.is_interrupted:
+            raise Cancelled("stopped")
+        job = self.resources[0]
         if path != "pods":
-            return self.made[0]
-        order = json.loads(self.made[1]["stringData"]["order.json"]) | {"format": self.format}
+            return job
+        secret = self.resources[1]
+        request = json.loads(secret["stringData"]["order.json"]) | {"format": self.request_format}
         try:
-            fetcher.fetch(order, Path(self.made[0]["spec"]["template"]["spec"]["containers"][0]["command"][-1]))
+            fetcher.fetch(request, Path(job["spec"]["template"]["spec"]["containers"][0]["command"][-1]))
         except EtcdDrError as error:
             return {"items": [pod(terminated={"exitCode": 1, "message": str(error)})]}
         return {"items": [pod(terminated={"exitCode": 0})]}
+
+
+class Volume:
+    """A local directory that acts as the PVC of one etcd pod."""
+
+    def __init__(self, directory: Path) -> None:
+        self.root = directory / "pvc"
+        self.api = FakeJobApi()
+        self._restored = directory / "built"
+        for name, body in (("snap/db", RESTORED_DATABASE), ("wal/0.wal", b"log")):
+            (self._restored / "member" / name).parent.mkdir(parents=True)
+            (self._restored / "member" / name).write_bytes(body)
+
+        def open_service(session: Any) -> Any:
+            return SimpleNamespace(session=session, data_directory=lambda: DataDirectory(session, f"{self.root}/etcd"))
+
+        def pod_template() -> dict[str, Any]:
+            return {"metadata": {"labels": {}}, "spec": {"containers": [{"volumeMounts": []}], "volumes": []}}
+
+        self._node = FetchingPod(
+            LocalShell("etcd-0", location="", cancellation=CancellationSwitch()),
+            open_service,
+            pods=SimpleNamespace(api=self.api, namespace="shop", path_of=str),
+            section=PodsSection(statefulset="etcd", image="etcd-dr:1"),
+            pod_template=pod_template,
+            pause=lambda _: None,
+        )
+
+    def install(self, download: Download) -> int | None:
+        """Install the restored data with a Job, and return the number of bytes sent directly to the pod."""
+        return self._node.place_fetched(self._restored, download, recovery_id="r1", deadline=600)
+
+    def file_names(self) -> list[str]:
+        return sorted(path.name for path in self.root.rglob("*") if path.is_file())
 
 
 def pod(**state: Any) -> dict[str, Any]:
     return {"status": {"containerStatuses": [{"name": "fetch", "state": state}]}}
 
 
+def upload(bucket: ServedBucket, snapshot: bytes, *, missing_bytes: int = 0) -> Download:
+    encoder = EnvelopeEncoder(recipients=parse_recipients(str(key.to_public()) for key in (OTHER_KEY, KEY)))
+    body = bytearray()
+    encoder.encode(iter([snapshot]), body.extend)
+    bucket.objects["data"] = bytes(body[: len(body) - missing_bytes]), {}
+    file_key = EnvelopeDecoder([AgeIdentity("", KEY)]).file_key(bytes(body), subject="")
+    return Download(bucket.open().presign("data", seconds=60), file_key, encoder.stages[:1], len(snapshot))
+
+
 @pytest.fixture
-def claim(tmp_path: Path) -> Iterator[Claim]:
+def bucket(tmp_path: Path) -> Iterator[ServedBucket]:
     with ServedBucket(tmp_path / "keys") as bucket:
-        yield Claim(tmp_path, bucket)
+        yield bucket
 
 
-def test_only_what_differs_is_sent_and_a_resume_goes_on_with_the_job(claim: Claim) -> None:
-    claim.is_interrupted = True
+@pytest.fixture
+def volume(tmp_path: Path) -> Volume:
+    return Volume(tmp_path)
+
+
+def test_resume_reuses_the_job_and_sends_only_changed_blocks(volume: Volume, bucket: ServedBucket) -> None:
+    download = upload(bucket, SNAPSHOT)
+    volume.api.is_interrupted = True
     with pytest.raises(Cancelled):
-        claim.place()
-    claim.is_interrupted = False
+        volume.install(download)
+    volume.api.is_interrupted = False
 
-    assert claim.place() == 3 * BLOCK
-    [job], secret = [each for each in claim.deleted if "spec" in each], claim.deleted[1]
+    sent_bytes = volume.install(download)
+
+    assert sent_bytes == 3 * BLOCK
+    [job] = [resource for resource in volume.api.deleted if "spec" in resource]
+    secret = volume.api.deleted[1]
     assert secret["metadata"]["ownerReferences"][0]["uid"] == job["metadata"]["uid"]
-    assert "Signature" in str(secret) and "Signature" not in str(job) and str(KEY) not in str(secret)  # noqa: PT018
-    assert (claim.root / "etcd/member/snap/db").read_bytes() == BUILT
-    assert sorted(path.name for path in claim.root.rglob("*") if path.is_file())[:-1] == ["0.wal", "db"]
-    assert (claim.place(), claim.made) == (None, [])
+    assert "Signature" in str(secret)
+    assert "Signature" not in str(job)
+    assert str(KEY) not in str(secret)
+    assert (volume.root / "etcd/member/snap/db").read_bytes() == RESTORED_DATABASE
+    assert volume.file_names()[:-1] == ["0.wal", "db"]
+
+    # Repeating the call has no effect.
+    assert volume.install(download) is None
+    assert volume.api.resources == []
 
 
-FAILURES = {
-    "the store refuses": ("bucket.objects.clear", "returned HTTP 404 NoSuchKey"),
-    "the store is not reached": ("bucket.stop", "cannot download from the store at 127.0.0.1:.*refused"),
-    "the object is cut": ("holds b\\'x\\' 1", "the age data is damaged"),
-    "another release": ("format=2", "etcd-dr .* in the image does not support download requests from"),
-}
-
-
-@rows("orders, said", FAILURES)
-def test_job_that_fails_says_why_and_leaves_nothing(claim: Claim, orders: str, said: str) -> None:
-    with pytest.raises(EtcdDrError, match=said) as raised:
-        bend(claim, orders).place()
+def assert_install_fails_cleanly(volume: Volume, download: Download, *, match: str) -> None:
+    """Assert that the error does not leak the presigned URL, and that no resources or files remain."""
+    with pytest.raises(EtcdDrError, match=match) as raised:
+        volume.install(download)
 
     assert "Signature" not in str(raised.value)
-    assert (claim.made, [path for path in claim.root.rglob("*") if path.is_file()]) == ([], [])
+    assert volume.api.resources == []
+    assert volume.file_names() == []
 
 
-def test_file_that_is_not_what_its_checksums_say_is_never_placed(claim: Claim) -> None:
-    fetched = claim.root / "etcd.etcd-dr-r1.partial-fetched"
+def test_job_reports_a_missing_object(volume: Volume, bucket: ServedBucket) -> None:
+    download = upload(bucket, SNAPSHOT)
+    bucket.objects.clear()
+
+    assert_install_fails_cleanly(volume, download, match="returned HTTP 404 NoSuchKey")
+
+
+def test_job_reports_an_unreachable_store(volume: Volume, bucket: ServedBucket) -> None:
+    download = upload(bucket, SNAPSHOT)
+    bucket.stop()
+
+    assert_install_fails_cleanly(volume, download, match="cannot download from the store at 127.0.0.1:.*refused")
+
+
+def test_job_reports_a_truncated_object(volume: Volume, bucket: ServedBucket) -> None:
+    download = upload(bucket, b"x", missing_bytes=1)
+
+    assert_install_fails_cleanly(volume, download, match="the age data is damaged")
+
+
+def test_job_reports_a_request_from_an_incompatible_release(volume: Volume, bucket: ServedBucket) -> None:
+    download = upload(bucket, SNAPSHOT)
+    volume.api.request_format = 2
+
+    assert_install_fails_cleanly(
+        volume, download, match="etcd-dr .* in the image does not support download requests from"
+    )
+
+
+def test_file_with_a_checksum_mismatch_is_not_installed(volume: Volume, bucket: ServedBucket) -> None:
+    download = upload(bucket, SNAPSHOT)
+    fetched = volume.root / "etcd.etcd-dr-r1.partial-fetched"
     fetched.mkdir(parents=True)
-    fetcher.fetch(json.loads(fetcher.serialize_order(claim.download)), fetched)
-    (fetched / fetcher.SNAPSHOT_FILE_NAME).write_bytes(PLAIN[::-1])
+    fetcher.fetch(json.loads(fetcher.serialize_order(download)), fetched)
+    (fetched / fetcher.SNAPSHOT_FILE_NAME).write_bytes(SNAPSHOT[::-1])
 
     with pytest.raises(EtcdDrError, match="NOT match"):
-        claim.place()
-    assert list(claim.root.iterdir()) == []
+        volume.install(download)
+
+    assert list(volume.root.iterdir()) == []
 
 
-def test_keys_that_open_other_snapshots_are_never_passed_on(claim: Claim, tmp_path: Path) -> None:
+def test_job_never_receives_keys_that_decrypt_other_snapshots(bucket: ServedBucket, tmp_path: Path) -> None:
+    upload(bucket, SNAPSHOT)
     (tmp_path / "sse").write_bytes(bytes(32))
+
     with pytest.raises(StoreError, match="SSE-C"):
-        claim.bucket.open(sse="customer", sse_customer_key_file=tmp_path / "sse").presign("data", seconds=1)
+        bucket.open(sse="customer", sse_customer_key_file=tmp_path / "sse").presign("data", seconds=1)
     with pytest.raises(UnsupportedFormat, match="plugin key"):
-        EnvelopeDecoder([AgeIdentity("", object())]).file_key(claim.bucket.objects["data"][0], subject="")
+        EnvelopeDecoder([AgeIdentity("", object())]).file_key(bucket.objects["data"][0], subject="")
 
 
-def test_pod_is_waited_for_only_while_it_may_come_to_work() -> None:
-    old = pod(terminated={"exitCode": 1, "message": "python3: No module named etcd_dr.adapters.fetcher\n"})
-    making, pulling = (pod(waiting={"reason": reason}) for reason in ("ContainerCreating", "ErrImagePull"))
-    pods = [None, making, pod(running={}), pulling]
-    assert [bool(check_job_pod(each, seconds=1)) for each in pods] == [False, False, False, True]
-    assert [bool(check_job_pod(each, seconds=500)) for each in pods] == [True, True, False, True]
-    assert "pods.image) does not contain etcd-dr" in str(check_job_pod(old, seconds=1))
+@pytest.mark.parametrize(
+    ("job_pod", "fails_immediately", "fails_eventually"),
+    [
+        pytest.param(None, False, True, id="no pod"),
+        pytest.param(pod(waiting={"reason": "ContainerCreating"}), False, True, id="creating"),
+        pytest.param(pod(running={}), False, False, id="running"),
+        pytest.param(pod(waiting={"reason": "ErrImagePull"}), True, True, id="image pull failed"),
+    ],
+)
+def test_waits_only_for_a_pod_that_can_still_succeed(
+    job_pod: dict[str, Any] | None, fails_immediately: bool, fails_eventually: bool
+) -> None:
+    assert bool(check_job_pod(job_pod, seconds=1)) is fails_immediately
+    assert bool(check_job_pod(job_pod, seconds=500)) is fails_eventually
 
 
-def test_journal_says_which_way_the_data_went_and_why(tmp_path: Path) -> None:
-    world, downloads = RecoveryHarness(tmp_path), []
-    for node, least in zip(world.plane.nodes, (0, 0, 1 << 30), strict=True):
-        vars(node).update(min_fetch_bytes=least, place_fetched=lambda _, each, **__: downloads.append(each) or 7)
-    world.store.fail("presign", StoreError("no such URLs"))
-    facts: list[Any] = []
+def test_reports_an_image_without_the_fetcher() -> None:
+    job_pod = pod(terminated={"exitCode": 1, "message": "python3: No module named etcd_dr.adapters.fetcher\n"})
 
-    world.run(on_entry=lambda entry: facts.append(entry.facts))
+    assert "pods.image) does not contain etcd-dr" in str(check_job_pod(job_pod, seconds=1))
 
-    ways = {(each["through"], each.get("why_no_job", each.get("sent_bytes"))) for each in facts if "through" in each}
-    assert ways == {
-        ("job", 7),
-        ("exec", "no such URLs"),
-        ("exec", "a Job is not needed because the database is smaller than control_plane.pods.job_from_bytes"),
+
+def test_journal_records_the_transfer_method_and_the_reason(recovery: RecoveryHarness) -> None:
+    downloads: list[Download] = []
+
+    def place_fetched(_directory: Path, download: Download, **_options: object) -> int:
+        downloads.append(download)
+        return 7
+
+    for node, min_fetch_bytes in zip(recovery.plane.nodes, (0, 0, 1 << 30), strict=True):
+        node.min_fetch_bytes = min_fetch_bytes
+        node.place_fetched = place_fetched
+    recovery.store.fail("presign", StoreError("no such URLs"))
+
+    recovery.run()
+
+    transfers = [entry.facts for entry in recovery.journal if "through" in entry.facts]
+    first_exec, second_exec, job = sorted(transfers, key=lambda facts: facts["through"])
+    assert job["through"] == "job"
+    assert job["sent_bytes"] == 7
+    assert "why_no_job" not in job
+    assert first_exec["through"] == second_exec["through"] == "exec"
+    assert {first_exec["why_no_job"], second_exec["why_no_job"]} == {
+        "no such URLs",
+        "a Job is not needed because the database is smaller than control_plane.pods.job_from_bytes",
     }
-    assert [(bool(each.file_key), [stage.name for stage in each.stages]) for each in downloads] == [(True, ["zstd"])]
-    assert world.is_recovered()
+    [download] = downloads
+    assert download.file_key
+    assert [stage.name for stage in download.stages] == ["zstd"]
+    assert recovery.is_recovered()

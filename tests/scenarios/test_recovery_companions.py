@@ -1,4 +1,4 @@
-"""What a recovered cluster needs beside its keys: the files that nodes have lost, and the login of today."""
+"""A recovery restores missing control-plane files (companion files) and keeps the current etcd password working."""
 
 from __future__ import annotations
 
@@ -22,125 +22,128 @@ from etcd_dr.workflows.companions import (
 from etcd_dr.workflows.snapshots.expectations import read_users
 from fakes.login import FakeLogin, fake_hash
 
-CA, SA = "/etc/kubernetes/pki/ca.key", "/etc/kubernetes/pki/sa.key"
-APISERVER = "/etc/kubernetes/manifests/kube-apiserver.yaml"
+CA_KEY = "/etc/kubernetes/pki/ca.key"
+SA_KEY = "/etc/kubernetes/pki/sa.key"
+APISERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
 
 
-class LossyWorld(RecoveryHarness):
-    """The snapshot has three files of each node; cp1 is a new machine that has none of them, cp2 lost one."""
+def save_with_companions(recovery: RecoveryHarness) -> None:
+    source = NodeCompanionSource(lambda: recovery.plane, paths=[CA_KEY, SA_KEY, APISERVER_MANIFEST])
+    recovery.save(companions=CompanionRequest([source]))
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        for node in self.plane.nodes:
-            node.files |= {path: f"{path} of {node.name}".encode() for path in (CA, SA, APISERVER)}
-        self.save_with_companions()
-        self.plane.node("cp1").files.clear()
-        del self.plane.node("cp2").files[CA]
 
-    def save_with_companions(self) -> None:
-        self.save(companions=CompanionRequest([NodeCompanionSource(lambda: self.plane, paths=[CA, SA, APISERVER])]))
-
-    def lost_files(self, *, can_be_opened: bool = True) -> MissingCompanions:
-        found = find_missing_companions(self.plane, self.snapshot.manifest.companions, deadline=1.0)
-        return MissingCompanions(found, can_be_opened=can_be_opened)
+def missing_files(recovery: RecoveryHarness, *, can_be_opened: bool = True) -> MissingCompanions:
+    missing = find_missing_companions(recovery.plane, recovery.snapshot.manifest.companions, deadline=1.0)
+    return MissingCompanions(missing, can_be_opened=can_be_opened)
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> LossyWorld:
-    return LossyWorld(tmp_path)
+def recovery(recovery: RecoveryHarness) -> RecoveryHarness:
+    """The snapshot contains three files of each node. cp1 has lost all three, and cp2 has lost the CA key."""
+    for node in recovery.plane.nodes:
+        node.files |= {path: f"{path} of {node.name}".encode() for path in (CA_KEY, SA_KEY, APISERVER_MANIFEST)}
+    save_with_companions(recovery)
+    recovery.plane.node("cp1").files.clear()
+    del recovery.plane.node("cp2").files[CA_KEY]
+    return recovery
 
 
-def test_lost_files_are_put_back_before_etcd_starts(world: LossyWorld) -> None:
-    """Each node gets its own; a file that somebody has put there since the plan was made is never replaced."""
-    plan = world.restore_plan(world.lost_files())
+def test_missing_files_are_restored_before_etcd_starts(recovery: RecoveryHarness) -> None:
+    """Each node gets its own files. A file that was created after planning is not overwritten."""
+    plan = recovery.restore_plan(missing_files(recovery))
 
     steps = {step.node: step.paths for step in plan.steps if isinstance(step, RestoreCompanions)}
-    assert steps == {"cp1": (CA, SA), "cp2": (CA,)}
-    last_put = max(step.phase for step in plan.steps if isinstance(step, RestoreCompanions))
-    assert last_put < min(step.phase for step in plan.steps if isinstance(step, StartEtcd))
+    assert steps == {"cp1": (CA_KEY, SA_KEY), "cp2": (CA_KEY,)}
+    last_restore_phase = max(step.phase for step in plan.steps if isinstance(step, RestoreCompanions))
+    assert last_restore_phase < min(step.phase for step in plan.steps if isinstance(step, StartEtcd))
 
-    world.plane.node("cp1").files[CA] = b"newer"
-    world.run(plan)
+    recovery.plane.node("cp1").files[CA_KEY] = b"newer"
+    recovery.run(plan)
 
-    assert world.is_recovered()
-    assert world.plane.node("cp1").files == {CA: b"newer", SA: f"{SA} of cp1".encode()}
-    assert world.plane.node("cp2").files[CA] == f"{CA} of cp2".encode()
+    assert recovery.is_recovered()
+    assert recovery.plane.node("cp1").files == {CA_KEY: b"newer", SA_KEY: f"{SA_KEY} of cp1".encode()}
+    assert recovery.plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 
 
-def test_manifests_are_left_to_people(world: LossyWorld) -> None:
-    """The kubelet would start an API server too early. A plan that replaces no file keeps its old digest."""
-    plan = world.restore_plan(world.lost_files())
+def test_static_pod_manifests_must_be_restored_manually(recovery: RecoveryHarness) -> None:
+    """The kubelet would start the API server too early.
 
-    assert not any(APISERVER in step.paths for step in plan.steps if isinstance(step, RestoreCompanions))
-    assert any("cp1" in sentence and APISERVER in sentence for sentence in plan.afterwards)
-    assert not any("cp3" in sentence and "missing" in sentence for sentence in plan.afterwards)
+    A plan that replaces no files omits the related fields, so its digest is the same as in earlier releases.
+    """
+    plan = recovery.restore_plan(missing_files(recovery))
+
+    assert not any(APISERVER_MANIFEST in step.paths for step in plan.steps if isinstance(step, RestoreCompanions))
+    assert any("cp1" in advice and APISERVER_MANIFEST in advice for advice in plan.afterwards)
+    assert not any("cp3" in advice and "missing" in advice for advice in plan.afterwards)
     assert plan.surroundings == ()
     assert not [word for word in ("replace", "surroundings") if word in plan.model_dump_json()]
 
 
-def test_no_step_puts_back_what_cannot_be_opened_or_is_not_lost(world: LossyWorld) -> None:
-    """Without the key the plan says what is missing, instead of failing in its middle."""
-    closed = world.restore_plan(world.lost_files(can_be_opened=False))
-    for node in world.plane.nodes:
-        node.files |= dict.fromkeys((CA, SA, APISERVER), b"there")
-    whole = world.restore_plan(world.lost_files())
+def test_plan_skips_files_that_exist_or_cannot_be_decrypted(recovery: RecoveryHarness) -> None:
+    """Without the key, the plan lists the missing files instead of failing during the run."""
+    plan_without_key = recovery.restore_plan(missing_files(recovery, can_be_opened=False))
+    for node in recovery.plane.nodes:
+        node.files |= dict.fromkeys((CA_KEY, SA_KEY, APISERVER_MANIFEST), b"there")
+    plan_without_loss = recovery.restore_plan(missing_files(recovery))
 
-    assert not any(isinstance(step, RestoreCompanions) for step in (*closed.steps, *whole.steps))
-    assert any(CA in sentence and SA in sentence for sentence in closed.afterwards)
-
-
-def test_files_come_from_the_newest_snapshot_that_has_them(world: LossyWorld) -> None:
-    """One that was taken since then, as the first step of a replacement does, lacks what a node has lost."""
-    plan = world.rebuild_plan(world.lost_files())
-    world.save_with_companions()
-
-    world.run(plan)
-
-    assert world.plane.node("cp1").files[SA] == f"{SA} of cp1".encode()
-    assert world.plane.node("cp2").files[CA] == f"{CA} of cp2".encode()
+    assert not any(isinstance(step, RestoreCompanions) for step in (*plan_without_key.steps, *plan_without_loss.steps))
+    assert any(CA_KEY in advice and SA_KEY in advice for advice in plan_without_key.afterwards)
 
 
-def put_back(world: LossyWorld, *asked: str) -> MissingCompanions:
-    """Return what a plan is given where a person asks for these files."""
-    facts = world.snapshot.manifest.companions
+def test_files_come_from_the_newest_snapshot_that_has_them(recovery: RecoveryHarness) -> None:
+    """A later snapshot, such as the safety snapshot of a member replacement, lacks the lost files."""
+    plan = recovery.rebuild_plan(missing_files(recovery))
+    save_with_companions(recovery)
+
+    recovery.run(plan)
+
+    assert recovery.plane.node("cp1").files[SA_KEY] == f"{SA_KEY} of cp1".encode()
+    assert recovery.plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
+
+
+def request_replacement(recovery: RecoveryHarness, *requested: str) -> MissingCompanions:
+    """Return the planner's input for `--put-back` with the requested paths."""
+    facts = recovery.snapshot.manifest.companions
     assert facts is not None
-    files = read_companions(world.archive, world.snapshot.id, facts, decoder=world.decoder)
-    chosen = choose_replacement_files(world.plane, files, asked, deadline=1.0)
-    return replace(world.lost_files(), replaced=chosen, snapshot_id=str(world.snapshot.id))
+    files = read_companions(recovery.archive, recovery.snapshot.id, facts, decoder=recovery.decoder)
+    chosen = choose_replacement_files(recovery.plane, files, requested, deadline=1.0)
+    return replace(missing_files(recovery), replaced=chosen, snapshot_id=str(recovery.snapshot.id))
 
 
-@pytest.mark.parametrize("asked", [SA, "/etc/kubernetes/pki"])
-def test_file_that_is_asked_for_takes_the_place_of_the_nodes_own_until_an_abort(world: LossyWorld, asked: str) -> None:
-    """Before the API server starts; nothing is deleted, and what a node had lost stays there."""
-    own = world.plane.node("cp3").files
-    own[SA] = b"of a node that was built anew"
-    world.plan = plan = world.restore_plan(put_back(world, asked))
+@pytest.mark.parametrize("requested", [SA_KEY, "/etc/kubernetes/pki"])
+def test_requested_file_is_replaced_and_abort_reverts_it(recovery: RecoveryHarness, requested: str) -> None:
+    """The file is replaced before the API server starts. The abort keeps the files that had been missing."""
+    files = recovery.plane.node("cp3").files
+    files[SA_KEY] = b"key of the rebuilt node"
+    recovery.plan = plan = recovery.restore_plan(request_replacement(recovery, requested))
 
     [step] = [step for step in plan.steps if isinstance(step, ReplaceFiles)]
-    assert (step.node, step.files) == ("cp3", {SA: f"cp3{SA}"})
-    assert step.phase < min(each.phase for each in plan.steps if isinstance(each, StartEtcd | LiftFence))
+    assert step.node == "cp3"
+    assert step.files == {SA_KEY: f"cp3{SA_KEY}"}
+    assert step.phase < min(other.phase for other in plan.steps if isinstance(other, StartEtcd | LiftFence))
 
-    world.stop_at("start_etcd", node="cp3")
-    assert own[SA] == f"{SA} of cp3".encode()
-    assert own[f"{SA}.{aside_suffix(plan.recovery_id)}"] == b"of a node that was built anew"
+    recovery.stop_at("start_etcd", node="cp3")
+    assert files[SA_KEY] == f"{SA_KEY} of cp3".encode()
+    assert files[f"{SA_KEY}.{aside_suffix(plan.recovery_id)}"] == b"key of the rebuilt node"
 
-    assert "Companion files that the recovery restored remain on the nodes." in world.abort().warnings
-    assert (own[SA], world.plane.node("cp2").files[CA]) == (b"of a node that was built anew", f"{CA} of cp2".encode())
+    assert "Companion files that the recovery restored remain on the nodes." in recovery.abort().warnings
+    assert files[SA_KEY] == b"key of the rebuilt node"
+    assert recovery.plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 
 
-def test_only_what_the_snapshot_has_can_be_put_back(world: LossyWorld) -> None:
-    """A manifest is not: the kubelet would start it."""
-    for path in ("/etc/kubernetes/pki/none.key", APISERVER):
+def test_rejects_replacing_an_unknown_file_or_a_static_pod_manifest(recovery: RecoveryHarness) -> None:
+    """The kubelet would start the pod as soon as its manifest is restored."""
+    for path in ("/etc/kubernetes/pki/none.key", APISERVER_MANIFEST):
         with pytest.raises(UsageError):
-            put_back(world, path)
+            request_replacement(recovery, path)
 
 
-def test_kubelet_gets_a_certificate_of_the_authority_that_is_put_back(world: LossyWorld) -> None:
-    """Its own is in no snapshot, and a person makes it before anything starts: no pod would run."""
+def test_replacing_the_kubelet_kubeconfig_adds_a_manual_step_before_etcd_starts(recovery: RecoveryHarness) -> None:
+    """Snapshots do not contain the kubelet's certificate. No pod runs until it is reissued by the restored CA."""
     login = {KUBELET_KUBECONFIG: f"cp3{KUBELET_KUBECONFIG}"}
-    lost = replace(world.lost_files(), replaced={"cp3": login}, snapshot_id=str(world.snapshot.id))
+    lost = replace(missing_files(recovery), replaced={"cp3": login}, snapshot_id=str(recovery.snapshot.id))
 
-    kinds = [step.kind for step in world.restore_plan(lost).steps if step.node == "cp3"]
+    kinds = [step.kind for step in recovery.restore_plan(lost).steps if step.node == "cp3"]
 
     assert kinds.index("replace-files") < kinds.index("by-hand") < kinds.index("start-etcd")
 
@@ -149,73 +152,84 @@ USERS = {"root": fake_hash("before"), "bob": fake_hash("bobs"), "by-certificate"
 
 
 @pytest.fixture
-def secured(tmp_path: Path) -> RecoveryHarness:
-    """The newest snapshot has users, of whom `root` had the password `before`."""
-    world = RecoveryHarness(tmp_path)
-    world.save(replace(world.database, users=USERS))
-    return world
+def with_users(tmp_path: Path) -> RecoveryHarness:
+    """A recovery whose newest snapshot contains etcd users. The password of `root` in the snapshot is `before`."""
+    recovery = RecoveryHarness(tmp_path)
+    recovery.save(replace(recovery.database, users=USERS))
+    return recovery
 
 
-def passwords(world: RecoveryHarness, *, state: str = "state") -> dict[str, bytes]:
-    """Return what the members are built from."""
-    [path] = (world.directory / state).rglob("snapshot.db")
+def source_password_hashes(recovery: RecoveryHarness, *, state: str = "state") -> dict[str, bytes]:
+    """Return the password hashes in the database from which the members are built."""
+    [path] = (recovery.directory / state).rglob("snapshot.db")
     return {user.name: user.password_hash for user in read_users(path) or ()}
 
 
-def test_changed_password_is_that_of_today_in_what_is_built(secured: RecoveryHarness) -> None:
-    """Only the configured user's changes; the others are named, because theirs are old again."""
-    secured.login, seen = FakeLogin("root", "after"), []
+def test_restored_data_has_the_current_password_of_the_configured_user(with_users: RecoveryHarness) -> None:
+    """The passwords of other users are reverted, so the report lists those users."""
+    with_users.login = FakeLogin("root", "after")
+    hashes = []
 
-    report = secured.run(on_entry=when_done("build-data", lambda: seen.append(passwords(secured)))).report
+    report = with_users.run(
+        on_entry=when_done("build-data", lambda: hashes.append(source_password_hashes(with_users)))
+    ).report
 
-    assert seen[0] == USERS | {"root": fake_hash("after")}
+    assert hashes[0] == USERS | {"root": fake_hash("after")}
     assert report.verification["is_as_predicted"] is True
     assert [line for line in report.afterwards if "bob" in line and "passwd" in line]
 
 
-def test_other_machine_that_resumes_gives_the_password_again(secured: RecoveryHarness) -> None:
-    secured.login, secured.restorer.failures = FakeLogin("root", "after"), [ToolFailed("killed")]
-    secured.fail()
-    secured.plane.node("cp1").vanish("stop_etcd")
+def test_resume_on_another_machine_sets_the_password_again(with_users: RecoveryHarness) -> None:
+    with_users.login = FakeLogin("root", "after")
+    with_users.restorer.failures = [ToolFailed("killed")]
+    with_users.fail()
+    with_users.plane.node("cp1").vanish("stop_etcd")
 
     with pytest.raises(StepFailed):
-        secured.take_over()
+        with_users.take_over()
 
-    assert passwords(secured, state="office")["root"] == fake_hash("after")
-
-
-@pytest.mark.parametrize("login", [FakeLogin("alice", "x"), FakeLogin("by-certificate", "x"), FakeLogin("", "")])
-def test_login_that_could_never_work_is_refused_before_a_node_is_touched(
-    secured: RecoveryHarness, login: FakeLogin
-) -> None:
-    """The user was made later, never had a password, or none is configured: the users of then are named."""
-    secured.login = login
-
-    failed = secured.fail()
-
-    assert "snapshot" in str(failed)
-    assert "bob, root" in failed.next_step
-    assert secured.node_calls == {"look", "room"}
+    assert source_password_hashes(with_users, state="office")["root"] == fake_hash("after")
 
 
-def test_certificate_is_left_to_etcd(secured: RecoveryHarness) -> None:
-    """etcd takes the user from its common name: nothing is tried, changed or claimed."""
-    secured.login = FakeLogin("", "", has_certificate=True)
+@pytest.mark.parametrize(
+    "login",
+    [
+        pytest.param(FakeLogin("alice", "x"), id="user created after the snapshot"),
+        pytest.param(FakeLogin("by-certificate", "x"), id="user without a password"),
+        pytest.param(FakeLogin("", ""), id="no user configured"),
+    ],
+)
+def test_unusable_login_is_rejected_before_any_node_is_changed(with_users: RecoveryHarness, login: FakeLogin) -> None:
+    with_users.login = login
 
-    assert not [line for line in secured.run().report.afterwards if "passwd" in line]
+    error = with_users.fail()
+
+    assert "snapshot" in str(error)
+    assert "bob, root" in error.next_step
+    assert with_users.node_calls == {"look", "free_disk_bytes"}
+
+
+def test_certificate_login_needs_no_password_change(with_users: RecoveryHarness) -> None:
+    """etcd takes the user name from the certificate's common name."""
+    with_users.login = FakeLogin("", "", has_certificate=True)
+
+    assert not [line for line in with_users.run().report.afterwards if "passwd" in line]
 
 
 @pytest.mark.parametrize("denied_call", ["hash_kv", "read"], ids=["while verifying", "while waiting for members"])
-def test_refused_login_is_told_with_the_day_of_its_password(secured: RecoveryHarness, denied_call: str) -> None:
-    """A plan of an earlier version fits no login: then the old password is the way on, and somebody has to say so."""
-    secured.login, plan = FakeLogin("root", "after"), secured.plan
+def test_authentication_error_suggests_the_password_at_the_time_of_the_snapshot(
+    with_users: RecoveryHarness, denied_call: str
+) -> None:
+    """Plans from earlier releases do not update the password, so the user must resume with the old password."""
+    with_users.login = FakeLogin("root", "after")
+    plan = with_users.plan
     steps = [step.model_copy(update={"fits_login": False}) if "fetch" in step.id else step for step in plan.steps]
-    for member in secured.cluster.members:
+    for member in with_users.cluster.members:
         member.errors[denied_call] = AccessDenied("authentication failed, invalid user ID or password")
 
-    error = secured.fail(plan.model_copy(update={"steps": tuple(steps)}))
+    error = with_users.fail(plan.model_copy(update={"steps": tuple(steps)}))
 
     assert "authentication failed" in error.message
     assert "reverted" not in error.message
-    assert f"{secured.snapshot.taken_at:%Y-%m-%d %H:%M}" in error.next_step
+    assert f"{with_users.snapshot.taken_at:%Y-%m-%d %H:%M}" in error.next_step
     assert error.next_step.count("the old password of user root") == 1

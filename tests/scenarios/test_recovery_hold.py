@@ -1,4 +1,7 @@
-"""A StatefulSet is held before the last look, and released at the end unless that would start a member unasked."""
+"""A recovery blocks the scheduling of a StatefulSet's pods (a hold) before it checks that the plan is current.
+
+It releases the hold at the end, unless that would start a member unexpectedly.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,9 @@ from etcd_dr.workflows.recovery.run import run_plan
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> RecoveryHarness:
-    world = RecoveryHarness(tmp_path)
-    world.plane.platform = "pods"
-    return world
+def recovery(recovery: RecoveryHarness) -> RecoveryHarness:
+    recovery.plane.platform = "pods"
+    return recovery
 
 
 def raising(error: Exception) -> object:
@@ -27,60 +29,64 @@ def raising(error: Exception) -> object:
     return call
 
 
-def test_set_is_held_from_the_last_look_until_the_end(world: RecoveryHarness) -> None:
-    def look() -> PlanFacts:
-        assert world.plane.is_held
-        return world.facts_now()
+def test_hold_lasts_from_the_staleness_check_until_the_end(recovery: RecoveryHarness) -> None:
+    def read_facts() -> PlanFacts:
+        assert recovery.plane.is_held
+        return recovery.read_facts()
 
-    outcome = run_plan(world.plan, world.recovery_ports(), by=ALICE, read_facts=look)
+    outcome = run_plan(recovery.plan, recovery.recovery_ports(), by=ALICE, read_facts=read_facts)
 
-    assert (world.is_recovered(), world.plane.is_held, outcome.warnings) == (True, False, ())
+    assert recovery.is_recovered()
+    assert not recovery.plane.is_held
+    assert outcome.warnings == ()
 
 
-def test_abort_leaves_it_held_where_a_member_would_be_started(world: RecoveryHarness) -> None:
-    world.stop_at("place_data")
-    assert world.plane.is_held
+def test_abort_keeps_the_hold_if_releasing_it_would_start_a_member(recovery: RecoveryHarness) -> None:
+    recovery.stop_at("place_data")
+    assert recovery.plane.is_held
 
-    outcome = world.abort()
+    outcome = recovery.abort()
 
-    assert world.plane.is_held
+    assert recovery.plane.is_held
     assert "etcd-dr recover release" in outcome.warnings[0]
 
 
 @pytest.mark.parametrize("was_held", [False, True])
-def test_stale_plan_ends_its_own_hold_and_not_that_of_a_person(world: RecoveryHarness, was_held: bool) -> None:
-    plan = world.plan
+def test_stale_plan_releases_only_a_hold_that_it_created(recovery: RecoveryHarness, was_held: bool) -> None:
+    plan = recovery.plan
     changed = plan.facts.model_copy(update={"standing": "held"})
-    for node in world.plane.nodes:
+    for node in recovery.plane.nodes:
         node.is_running = True
-    world.plane.is_held = was_held
+    recovery.plane.is_held = was_held
 
     with pytest.raises(PlanStale):
-        run_plan(plan, world.recovery_ports(), by=ALICE, read_facts=lambda: changed)
+        run_plan(plan, recovery.recovery_ports(), by=ALICE, read_facts=lambda: changed)
 
-    assert world.plane.is_held is was_held
+    assert recovery.plane.is_held is was_held
 
 
-def test_nothing_begins_while_an_owner_is_active_and_the_plan_stays_good(world: RecoveryHarness) -> None:
-    world.plane.hold = raising(OwnerActive("not known to be paused"))
+def test_active_owner_blocks_the_run_without_invalidating_the_plan(recovery: RecoveryHarness) -> None:
+    recovery.plane.hold = raising(OwnerActive("not known to be paused"))
     with pytest.raises(OwnerActive):
-        world.run()
-    assert (world.node_calls, world.is_locked) == ({"look"}, False)
+        recovery.run()
+    assert recovery.node_calls == {"look"}
+    assert not recovery.is_locked
 
-    del world.plane.hold
-    world.run()
+    del recovery.plane.hold
+    recovery.run()
 
-    assert world.is_recovered()
+    assert recovery.is_recovered()
 
 
-def test_release_that_fails_is_a_warning_of_a_finished_recovery(world: RecoveryHarness) -> None:
-    world.plane.release = raising(NodeUnreachable("the API is away"))
+def test_failure_to_release_the_hold_is_only_a_warning(recovery: RecoveryHarness) -> None:
+    recovery.plane.release = raising(NodeUnreachable("the API is unreachable"))
 
-    assert "the API is away" in world.run().warnings[0]
+    assert "the API is unreachable" in recovery.run().warnings[0]
 
 
 @pytest.mark.parametrize("command", ["hold", "release"])
-def test_only_a_statefulset_is_held(tmp_path: Path, command: str) -> None:
-    done = CommandLine(tmp_path)("recover", command, "--endpoints", "http://127.0.0.1:1")
+def test_hold_and_release_require_a_statefulset(tmp_path: Path, command: str) -> None:
+    result = CommandLine(tmp_path)("recover", command, "--endpoints", "http://127.0.0.1:1")
 
-    assert (done.status, "--statefulset NAMESPACE/NAME" in done.err) == (64, True)
+    assert result.status == 64
+    assert "--statefulset NAMESPACE/NAME" in result.err

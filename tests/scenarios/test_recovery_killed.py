@@ -1,7 +1,7 @@
-"""The process is killed after any entry of its journal; somebody else goes on, or goes back, with the store alone.
+"""After a process is killed at any journal entry, another user can resume or abort with only the store.
 
-A few entries by chance, the same each time; `make test-all` has every one. With real members and a real SIGKILL:
-tests/real/test_recovery_crashes.py.
+By default, the tests use a seeded sample of entries. `make test-all` tests every entry.
+tests/real/test_recovery_crashes.py uses real members and a real SIGKILL.
 """
 
 from __future__ import annotations
@@ -18,98 +18,99 @@ from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, Recov
 from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 
 
-@pytest.fixture(params=[pytest.param(3, id="some"), pytest.param(None, id="every", marks=pytest.mark.matrix)])
-def most(request: pytest.FixtureRequest) -> int | None:
-    """After how many entries a process is killed."""
+@pytest.fixture(params=[pytest.param(3, id="sample"), pytest.param(None, id="all entries", marks=pytest.mark.matrix)])
+def sample_size(request: pytest.FixtureRequest) -> int | None:
+    """The number of journal entries at which to kill the process, or None for all entries."""
     return request.param  # type: ignore[no-any-return]
 
 
-def chosen(numbers: range, most: int | None) -> list[int]:
-    return sorted(random.Random(len(numbers)).sample(numbers, min(most or len(numbers), len(numbers))))
+def sample_entries(numbers: range, sample_size: int | None) -> list[int]:
+    return sorted(random.Random(len(numbers)).sample(numbers, min(sample_size or len(numbers), len(numbers))))
 
 
 class Killed(BaseException):
-    """No code of ours catches this one, as none can catch SIGKILL."""
+    """Simulates SIGKILL. It is not an Exception, so the code under test does not handle it."""
 
 
-class DyingJournal(DirectoryJournal):
-    """Ends its process as soon as an entry is kept here: before the store has it, and before anything else is done."""
+class CrashingJournal(DirectoryJournal):
+    """Kills the process after an entry is written locally, and before it is written to the store."""
 
-    def __init__(self, root: Path, *, dies_after: int) -> None:
+    def __init__(self, root: Path, *, crash_after: int) -> None:
         super().__init__(root)
-        self._dies_after = dies_after
+        self._crash_after = crash_after
 
     def append(self, entry: JournalEntry) -> None:
-        if entry.number <= self._dies_after:
+        if entry.number <= self._crash_after:
             super().append(entry)
-        if entry.number >= self._dies_after:
+        if entry.number >= self._crash_after:
             raise Killed
 
 
-def dying_ports(world: RecoveryHarness, place: str, *, dies_after: int) -> RecoveryPorts:
-    """Return the ports of a process that is killed after this entry, on a machine of its own.
+def crashing_ports(recovery: RecoveryHarness, state: str, *, crash_after: int) -> RecoveryPorts:
+    """Return the ports of a process that is killed after the given entry.
 
-    One step at a time: those beside it would still act for a moment, and not the same ones each time.
+    Steps run sequentially, because parallel steps would continue briefly and make the result nondeterministic.
     """
-    journal = DyingJournal(world.directory / place / "recoveries", dies_after=dies_after)
-    return replace(world.recovery_ports(state=place, journal=journal), limits=RecoveryLimits(parallel_steps=1))
+    journal = CrashingJournal(recovery.directory / state / "recoveries", crash_after=crash_after)
+    return replace(recovery.recovery_ports(state=state, journal=journal), limits=RecoveryLimits(parallel_steps=1))
 
 
-def world_at(directory: Path, *, has_data: bool = True) -> RecoveryHarness:
+def make_recovery(directory: Path, *, has_data: bool = True) -> RecoveryHarness:
     directory.mkdir()
-    world = RecoveryHarness(directory)
+    recovery = RecoveryHarness(directory)
     if has_data:
-        world.keep_old_data()
-    return world
+        recovery.keep_old_data()
+    return recovery
 
 
-def kill(world: RecoveryHarness, number: int) -> None:
+def run_until_killed(recovery: RecoveryHarness, number: int) -> None:
     with pytest.raises(Killed):
-        world.run(ports=dying_ports(world, "first", dies_after=number))
+        recovery.run(ports=crashing_ports(recovery, "first", crash_after=number))
 
 
-def abort_elsewhere(world: RecoveryHarness, before: list[object]) -> None:
-    world.abort(ports=world.recovery_ports(state="office"), by=BOB, take_over=True)
+def assert_another_machine_can_abort(recovery: RecoveryHarness, before: list[object]) -> None:
+    recovery.abort(ports=recovery.recovery_ports(state="office"), by=BOB, take_over=True)
 
-    assert world.node_states == before, world.directory.name
-    assert JournalProgress.of(world.journal).state is RecoveryState.ABORTED, world.directory.name
-    assert not world.is_locked, world.directory.name
+    assert recovery.node_states == before, recovery.directory.name
+    assert JournalProgress.of(recovery.journal).state is RecoveryState.ABORTED, recovery.directory.name
+    assert not recovery.is_locked, recovery.directory.name
 
 
 @pytest.mark.parametrize("has_data", [pytest.param(False, marks=pytest.mark.slow), True])
-def test_recovery_killed_after_any_entry_is_resumed(tmp_path: Path, has_data: bool, most: int | None) -> None:
-    last = entry_count(world_at(tmp_path / "counted", has_data=has_data).plan)
-    for number in chosen(range(1, last + 1), most):
-        world = world_at(tmp_path / f"after entry {number}", has_data=has_data)
-        kill(world, number)
+def test_recovery_killed_after_any_entry_is_resumed(tmp_path: Path, has_data: bool, sample_size: int | None) -> None:
+    last = entry_count(make_recovery(tmp_path / "counted", has_data=has_data).plan)
+    for number in sample_entries(range(1, last + 1), sample_size):
+        recovery = make_recovery(tmp_path / f"after entry {number}", has_data=has_data)
+        run_until_killed(recovery, number)
 
-        world.take_over()
+        recovery.take_over()
 
-        assert world.is_recovered(), f"after entry {number}"
-        assert JournalProgress.of(world.journal).state is RecoveryState.FINISHED, f"after entry {number}"
-
-
-def test_recovery_killed_after_any_entry_but_the_last_is_aborted(tmp_path: Path, most: int | None) -> None:
-    for number in chosen(range(1, entry_count(world_at(tmp_path / "counted").plan)), most):
-        world = world_at(tmp_path / f"after entry {number}")
-        before = world.node_states
-        kill(world, number)
-
-        abort_elsewhere(world, before)
+        assert recovery.is_recovered(), f"after entry {number}"
+        assert JournalProgress.of(recovery.journal).state is RecoveryState.FINISHED, f"after entry {number}"
 
 
-def test_abort_killed_after_any_entry_is_finished_by_the_next_one(tmp_path: Path, most: int | None) -> None:
-    whole = world_at(tmp_path / "counted")
-    before, begun = whole.node_states, entry_count(whole.plan) * 3 // 4
-    kill(whole, begun)
-    abort_elsewhere(whole, before)
-    ended = whole.journal[-1].number
-    assert ended > begun + begun // 2, "an abort has hardly any entry"
+def test_recovery_killed_after_any_entry_but_the_last_is_aborted(tmp_path: Path, sample_size: int | None) -> None:
+    for number in sample_entries(range(1, entry_count(make_recovery(tmp_path / "counted").plan)), sample_size):
+        recovery = make_recovery(tmp_path / f"after entry {number}")
+        before = recovery.node_states
+        run_until_killed(recovery, number)
 
-    for number in chosen(range(begun + 1, ended + 1), most):
-        world = world_at(tmp_path / f"after entry {number}")
-        kill(world, begun)
+        assert_another_machine_can_abort(recovery, before)
+
+
+def test_abort_killed_after_any_entry_is_completed_by_another_abort(tmp_path: Path, sample_size: int | None) -> None:
+    reference = make_recovery(tmp_path / "counted")
+    before = reference.node_states
+    killed_at = entry_count(reference.plan) * 3 // 4
+    run_until_killed(reference, killed_at)
+    assert_another_machine_can_abort(reference, before)
+    last_entry = reference.journal[-1].number
+    assert last_entry > killed_at + killed_at // 2, "the abort wrote too few entries for a useful test"
+
+    for number in sample_entries(range(killed_at + 1, last_entry + 1), sample_size):
+        recovery = make_recovery(tmp_path / f"after entry {number}")
+        run_until_killed(recovery, killed_at)
         with pytest.raises(Killed):
-            world.abort(ports=dying_ports(world, "second", dies_after=number), take_over=True)
+            recovery.abort(ports=crashing_ports(recovery, "second", crash_after=number), take_over=True)
 
-        abort_elsewhere(world, before)
+        assert_another_machine_can_abort(recovery, before)

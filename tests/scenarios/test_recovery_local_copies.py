@@ -13,9 +13,8 @@ from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.local_copies import copies_page
 
 
-def test_safety_copy_is_listed_with_its_size(tmp_path: Path) -> None:
-    world = RecoveryHarness(tmp_path)
-    outcome = world.run(world.rebuild_plan())
+def test_safety_copy_is_listed_with_its_size(recovery: RecoveryHarness, tmp_path: Path) -> None:
+    outcome = recovery.run(recovery.rebuild_plan())
 
     [copy] = find_local_copies(tmp_path / "state" / "recoveries")
 
@@ -23,8 +22,8 @@ def test_safety_copy_is_listed_with_its_size(tmp_path: Path) -> None:
     assert copy.size_bytes == copy.path.stat().st_size
 
 
-def test_recovery_that_leaves_no_copy_lists_nothing(tmp_path: Path) -> None:
-    RecoveryHarness(tmp_path).run()
+def test_recovery_that_leaves_no_copy_lists_nothing(recovery: RecoveryHarness, tmp_path: Path) -> None:
+    recovery.run()
 
     copies = find_local_copies(tmp_path / "state" / "recoveries")
 

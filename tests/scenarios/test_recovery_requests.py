@@ -1,4 +1,4 @@
-"""EtcdRecovery: the operator looks and plans alone, and does everything else only after a person's word."""
+"""The operator assesses and plans an EtcdRecovery automatically, but changes nodes only after a user approves."""
 
 from __future__ import annotations
 
@@ -8,182 +8,466 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.operator.requests import RequestPhase
+from builders.recovery import RecoveryHarness
+from etcd_dr.domain.operator.recovery_fields import RecoverySpec
+from etcd_dr.domain.operator.recovery_requests import spec_of
+from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestSpec
 from etcd_dr.domain.recovery.assessment import QuorumStatus
-from rows import bend, rows
-from scenarios.requested_recovery_world import RequestedRecovery
+from etcd_dr.errors import IdentityMissing
+from fakes.request_api import FakeRequestApi
+from scenarios.recovery_controller import ControllerDriver, spec_patches
 
-PLANNED = "create; settle"
-slow = pytest.mark.slow
-
-
-class World(RequestedRecovery):
-    def vanish(self, call: str) -> None:
-        self.plane.node("cp2").vanish(call)
-
-    def differs(self) -> None:
-        """Let the verification fail: a member has other data than was predicted."""
-        self.cluster["m3"].diverge()
-
-    def lose_volume(self) -> None:
-        shutil.rmtree(self.directory / self.volume)
-
-    def quorum(self, status: str) -> None:
-        self.seen["quorum"] = QuorumStatus(status)
-
-    def dispute(self) -> None:
-        self.seen["data_conflict"] = "no majority says whose data is right"
-
-    @property
-    def reasons(self) -> list[str]:
-        return [each.reason for each in self.api.kubernetes_events]
-
-    @property
-    def has_only_looked(self) -> bool:
-        return self.node_calls <= {"look", "read_file", "etcd_runs"} and not self.is_locked
+NAME = "night"
 
 
-def test_plan_is_carried_out_once_its_digest_is_approved(world: World) -> None:
-    bend(world, PLANNED)
-    assert (world.stands, world.has_only_looked, world.plane.is_held) == ("AwaitingApproval", True, False)
-    assert world.answer.plan.digest == str(world.plan.digest)
-    assert not world.session.journal().recovery_ids(), "`recover resume` would run what nobody has approved"
-
-    bend(world, "paste; say retry=1 abort=True; settle")
-
-    assert (world.stands, world.is_recovered(), world.plane.is_held) == ("Completed", True, False)
-    assert {step.state for step in world.answer.steps} == {"done"}
-    assert world.answer.report.verified.startswith("HashKV")
-    assert world.reasons == [
-        "Assessing",
-        "AwaitingApproval",
-        "Running",
-        *["StepDone"] * len(world.plan.steps),
-        "Completed",
-    ]
+@pytest.fixture
+def api(recovery: RecoveryHarness) -> FakeRequestApi:
+    return FakeRequestApi(recovery.clock)
 
 
-def test_approval_from_before_the_plan_does_nothing_though_it_is_the_right_one(world: World, tmp_path: Path) -> None:
-    (tmp_path / "twin").mkdir()
-    digest = bend(World(tmp_path / "twin"), PLANNED).answer.plan.digest
-
-    bend(world, f"create approved={digest}; settle; settle")
-
-    assert (world.answer.plan.digest, world.stands, world.has_only_looked) == (digest, "AwaitingApproval", True)
-    assert "ApprovedBeforePlan" in [each.reason for each in world.api.statuses["night"].conditions]
+@pytest.fixture
+def driver(recovery: RecoveryHarness, api: FakeRequestApi) -> ControllerDriver:
+    return ControllerDriver(recovery, api)
 
 
-NOTHING_IS_DONE = {
-    "another digest": (f"{PLANNED}; say approved=sha256:00", "AwaitingApproval", "OtherDigest"),
-    "the cluster has changed": (
-        f"{PLANNED}; keep_data_of cp1; paste",
-        "Blocked recovery.nothing_possible",
-        "PlanStale",
-    ),
-    "the plan is old": (f"{PLANNED}; clock.advance 3601; paste", "AwaitingApproval", "PlanStale"),
-    "it grew old between two pods": (
-        f"{PLANNED}; pod_ends_at look; paste; clock.advance 3601",
-        "AwaitingApproval",
-        "PlanStale",
-    ),
-    "the plan is gone with its volume": (f"{PLANNED}; volume=new; paste", "AwaitingApproval", "PlanStale"),
-    "it does not choose between histories": ("dispute; create", "Blocked recovery.nothing_possible", "Blocked"),
-    "it gives up no cluster that serves": ("quorum held; create way=restore", "Blocked recovery.nothing_possible", ""),
-    "it calls no silent member lost": ("quorum cannot-tell; create", "Blocked recovery.nothing_possible", ""),
-    "words that contradict each other": ("create lost=['\"m1\"'] intact=['\"m1\"']", "Blocked usage", ""),
-    "no key opens the snapshot": ("key_problem=none; create", "Blocked codec.identity_missing", ""),
-    "aborted before the approval": (f"{PLANNED}; say abort=True", "Aborted", "Aborted"),
-    "the API may depend on that etcd": ("create kubeadm", "Refused request.refused", "Refused"),
-    "a cluster of another operator": ("create other", "Refused request.refused", "Refused"),
-}
+def create_request(api: FakeRequestApi, cluster: str = "prod", **spec: object) -> None:
+    api.create(RequestSpec(RequestKind.RECOVERY, cluster, NAME))
+    patch_spec(api, **spec)
 
 
-@slow
-@rows("orders, stands, event", NOTHING_IS_DONE)
-def test_nothing_is_done_and_the_status_says_why(world: World, orders: str, stands: str, event: str) -> None:
-    bend(world, f"{orders}; settle")
-
-    assert (world.stands, world.has_only_looked) == (stands, True)
-    assert not event or event in world.reasons
-
-
-@slow
-def test_option_is_chosen_with_its_own_command_and_needs_a_new_approval(world: World) -> None:
-    bend(world, "quorum held; create way=rebuild member=m9; settle")
-
-    world.paste(next(each.choose for each in world.answer.options if each.way == "restore"))
-
-    said = world.request.recovery_spec.model_dump(exclude_defaults=True)
-    assert said == {"rollBack": True, "snapshot": str(world.snapshot.id)}
-    assert (world.stands, world.answer.plan.way, world.has_only_looked) == ("AwaitingApproval", "restore", True)
+def patch_spec(api: FakeRequestApi, **patch: object) -> None:
+    """Apply a JSON merge patch to the spec. None removes a field."""
+    [request] = api.list(RequestKind.RECOVERY).requests
+    merged = spec_of(request).model_dump() | patch
+    spec = RecoverySpec.model_validate({name: value for name, value in merged.items() if value is not None})
+    api.replace_as_it_is(replace(request, recovery_spec=spec))
 
 
-@slow
-def test_set_is_held_before_the_look_and_released_only_when_no_pod_would_begin_anew(world: World) -> None:
-    held_at_look = []
-    world.orders["look"] = lambda: held_at_look.append(world.plane.is_held)
-    bend(world, "create hold=True; settle; say hold=False; settle")
-    assert (held_at_look, world.plane.is_held, "StaysHeld" in world.reasons) == ([True], True, True)
+def approve_and_reconcile(api: FakeRequestApi, driver: ControllerDriver) -> None:
+    """Approve the plan with the `kubectl patch` command that the status suggests."""
+    patch_spec(api, **spec_patches(driver.details.next_step)[0])
+    driver.reconcile()
 
-    for node in world.plane.nodes:
+
+def event_reasons(api: FakeRequestApi) -> list[str]:
+    return [event.reason for event in api.kubernetes_events]
+
+
+def assert_not_started(recovery: RecoveryHarness) -> None:
+    assert recovery.node_calls <= {"look", "read_file", "is_etcd_running"}
+    assert not recovery.is_locked
+
+
+def test_runs_the_plan_after_its_digest_is_approved(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
+    assert_not_started(recovery)
+    assert not recovery.plane.is_held
+    assert driver.details.plan.digest == str(recovery.plan.digest)
+    assert not driver.session.journal().recovery_ids(), "`recover resume` could run the unapproved plan"
+
+    approve_and_reconcile(api, driver)
+    patch_spec(api, retry=1, abort=True)  # Both are ignored after the recovery completes.
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.COMPLETED)
+    assert recovery.is_recovered()
+    assert not recovery.plane.is_held
+    assert {step.state for step in driver.details.steps} == {"done"}
+    assert driver.details.report.verified.startswith("HashKV")
+    step_events = ["StepDone"] * len(recovery.plan.steps)
+    assert event_reasons(api) == ["Assessing", "AwaitingApproval", "Running", *step_events, "Completed"]
+
+
+def predict_plan_digest(directory: Path) -> str:
+    """Return the plan digest of an identical, separate cluster."""
+    directory.mkdir()
+    recovery = RecoveryHarness(directory)
+    api = FakeRequestApi(recovery.clock)
+    driver = ControllerDriver(recovery, api)
+    create_request(api)
+    driver.reconcile()
+    return driver.details.plan.digest
+
+
+def test_ignores_a_correct_approval_that_precedes_the_plan(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver, tmp_path: Path
+) -> None:
+    digest = predict_plan_digest(tmp_path / "twin")
+    create_request(api, approved=digest)
+
+    driver.reconcile()
+    driver.reconcile()
+
+    assert driver.details.plan.digest == digest
+    driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
+    assert_not_started(recovery)
+    assert "ApprovedBeforePlan" in [condition.reason for condition in api.statuses[NAME].conditions]
+
+
+@pytest.mark.slow
+def test_ignores_the_approval_of_another_digest(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+
+    patch_spec(api, approved="sha256:00")
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
+    assert_not_started(recovery)
+    assert "OtherDigest" in event_reasons(api)
+
+
+@pytest.mark.slow
+def test_plan_is_stale_after_the_cluster_changes(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    recovery.keep_data_of("cp1")
+
+    approve_and_reconcile(api, driver)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.nothing_possible")
+    assert_not_started(recovery)
+    assert "PlanStale" in event_reasons(api)
+
+
+@pytest.mark.slow
+def test_plan_expires_after_an_hour(recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver) -> None:
+    create_request(api)
+    driver.reconcile()
+    recovery.clock.advance(3601)
+
+    approve_and_reconcile(api, driver)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
+    assert_not_started(recovery)
+    assert "PlanStale" in event_reasons(api)
+
+
+@pytest.mark.slow
+def test_approved_plan_expires_while_the_operator_is_down(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    driver.on_next_assessment(driver.terminate_pod)
+    approve_and_reconcile(api, driver)
+
+    recovery.clock.advance(3601)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
+    assert_not_started(recovery)
+    assert "PlanStale" in event_reasons(api)
+
+
+@pytest.mark.slow
+def test_plan_is_stale_after_the_state_volume_is_replaced(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    driver.volume_name = "new"
+
+    approve_and_reconcile(api, driver)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
+    assert_not_started(recovery)
+    assert "PlanStale" in event_reasons(api)
+
+
+@pytest.mark.slow
+def test_does_not_choose_between_conflicting_histories(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    recovery.data_conflict = "no majority of members has the same data"
+
+    create_request(api)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.nothing_possible")
+    assert_not_started(recovery)
+    assert "Blocked" in event_reasons(api)
+
+
+@pytest.mark.slow
+def test_does_not_restore_a_cluster_that_has_quorum(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    recovery.quorum = QuorumStatus.HELD
+
+    create_request(api, way="restore")
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.nothing_possible")
+    assert_not_started(recovery)
+
+
+@pytest.mark.slow
+def test_does_not_assume_that_unreachable_members_are_lost(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    recovery.quorum = QuorumStatus.CANNOT_TELL
+
+    create_request(api)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.nothing_possible")
+    assert_not_started(recovery)
+
+
+@pytest.mark.slow
+def test_contradictory_declarations_block_the_request(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api, lost=["m1"], intact=["m1"])
+
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="usage")
+    assert_not_started(recovery)
+
+
+@pytest.mark.slow
+def test_missing_decryption_key_blocks_the_request(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    driver.key_error = IdentityMissing("no key is available")
+
+    create_request(api)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="codec.identity_missing")
+    assert_not_started(recovery)
+
+
+@pytest.mark.slow
+def test_abort_before_approval_changes_nothing(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+
+    patch_spec(api, abort=True)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.ABORTED)
+    assert_not_started(recovery)
+    assert "Aborted" in event_reasons(api)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        pytest.param("kubeadm", id="Kubernetes API may depend on the cluster"),
+        pytest.param("other", id="cluster of another operator"),
+    ],
+)
+def test_rejects_a_cluster_that_it_cannot_recover(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver, cluster: str
+) -> None:
+    create_request(api, cluster)
+
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.REFUSED, error_code="request.refused")
+    assert_not_started(recovery)
+    assert "Refused" in event_reasons(api)
+
+
+@pytest.mark.slow
+def test_suggested_command_selects_an_option_that_still_needs_approval(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    recovery.quorum = QuorumStatus.HELD
+    create_request(api, way="rebuild", member="m9")
+    driver.reconcile()
+    restore = next(option for option in driver.details.options if option.way == "restore")
+
+    patch_spec(api, **spec_patches(restore.choose)[0])
+    driver.reconcile()
+
+    spec = driver.request.recovery_spec.model_dump(exclude_defaults=True)
+    assert spec == {"rollBack": True, "snapshot": str(recovery.snapshot.id)}
+    assert driver.details.plan.way == "restore"
+    driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
+    assert_not_started(recovery)
+
+
+@pytest.mark.slow
+def test_hold_precedes_the_assessment_and_stays_while_a_pod_would_start_empty(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    held_during_assessment = []
+    driver.on_next_assessment(lambda: held_during_assessment.append(recovery.plane.is_held))
+
+    create_request(api, hold=True)
+    driver.reconcile()
+    patch_spec(api, hold=False)
+    driver.reconcile()
+
+    assert held_during_assessment == [True]
+    assert recovery.plane.is_held
+    assert "StaysHeld" in event_reasons(api)
+
+    for node in recovery.plane.nodes:
         node.is_running = True
-    bend(world, "say hold=True; settle; say hold=False; settle")
+    patch_spec(api, hold=True)
+    driver.reconcile()
+    patch_spec(api, hold=False)
+    driver.reconcile()
 
-    assert (world.plane.is_held, "Released" in world.reasons) == (False, True)
-
-
-GOES_ON = {
-    "the pod ends in the last look": "pod_ends_at look; paste",
-    "the pod ends in a step": "pod_ends_at start; paste",
-    "and its volume is lost": "pod_ends_at start; paste; lose_volume",
-}
+    assert not recovery.plane.is_held
+    assert "Released" in event_reasons(api)
 
 
-@slow
-@rows("orders", GOES_ON)
-def test_approved_recovery_goes_on_in_the_next_pod(world: World, orders: str) -> None:
-    bend(world, f"{PLANNED}; {orders}")
-    assert (world.stands, world.is_recovered()) == ("Running", False)
+def assert_next_pod_completes(recovery: RecoveryHarness, driver: ControllerDriver) -> None:
+    driver.assert_phase(RequestPhase.RUNNING)
+    assert not recovery.is_recovered()
 
-    world.settle()
+    driver.reconcile()
 
-    assert (world.stands, world.is_recovered()) == ("Completed", True)
-
-
-@slow
-@rows("nth, stands", {"retry": (0, "Completed"), "abort": (1, "Aborted")})
-def test_failed_recovery_stays_held_until_a_word_that_comes_after_it(world: World, nth: int, stands: str) -> None:
-    bend(world, "create retry=1 hold=True; settle; vanish place_data; paste; say hold=False; settle")
-    entries = len(world.journal)
-    # As if the pod had been killed before it could say so.
-    world.api.replace_as_it_is(replace(world.request, phase=RequestPhase.RUNNING))
-    world.settle()
-    assert (world.stands, len(world.journal), world.plane.is_held) == ("Failed recovery.step_failed", entries, True)
-
-    world.paste(nth=nth)
-
-    assert (world.stands, world.is_recovered(), world.is_locked) == (stands, stands == "Completed", False)
+    driver.assert_phase(RequestPhase.COMPLETED)
+    assert recovery.is_recovered()
 
 
-@slow
-def test_gate_is_not_taken_away_after_a_failed_verification(world: World) -> None:
-    bend(world, f"{PLANNED}; differs; paste; settle")
+@pytest.mark.slow
+def test_resumes_after_the_pod_terminates_during_the_staleness_check(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    driver.on_next_assessment(driver.terminate_pod)
 
-    assert (world.stands, world.plane.is_held) == ("Failed recovery.step_failed", True)
-    assert "verify-cluster" in world.request.failure.message
+    approve_and_reconcile(api, driver)
 
-
-@slow
-def test_abort_stops_a_recovery_that_runs_and_takes_it_back(world: World) -> None:
-    before = world.node_states
-
-    bend(world, f"{PLANNED}; aborted_at start; paste")
-
-    assert (world.stands, world.node_states, world.is_locked) == ("Aborted", before, False)
+    assert_next_pod_completes(recovery, driver)
 
 
-@slow
-def test_recovery_of_a_person_is_neither_taken_over_nor_looked_into(world: World) -> None:
-    bend(world, "stop_at place_data; create hold=True; settle")
+@pytest.mark.slow
+def test_resumes_after_the_pod_terminates_during_a_step(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    driver.on_next_etcd_start(driver.terminate_pod)
 
-    assert (world.stands, world.answer.assessment, world.answer.held) == ("Blocked recovery.locked", None, False)
+    approve_and_reconcile(api, driver)
+
+    assert_next_pod_completes(recovery, driver)
+
+
+@pytest.mark.slow
+def test_resumes_after_the_pod_and_its_state_volume_are_lost(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    driver.on_next_etcd_start(driver.terminate_pod)
+
+    approve_and_reconcile(api, driver)
+    shutil.rmtree(recovery.directory / driver.volume_name)
+
+    assert_next_pod_completes(recovery, driver)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command_index", "final_phase", "is_recovered"),
+    [
+        pytest.param(0, RequestPhase.COMPLETED, True, id="retry"),
+        pytest.param(1, RequestPhase.ABORTED, False, id="abort"),
+    ],
+)
+def test_failed_recovery_keeps_the_hold_until_a_new_retry_or_abort(
+    recovery: RecoveryHarness,
+    api: FakeRequestApi,
+    driver: ControllerDriver,
+    command_index: int,
+    final_phase: RequestPhase,
+    is_recovered: bool,
+) -> None:
+    create_request(api, retry=1, hold=True)  # A retry that precedes the failure does not count.
+    driver.reconcile()
+    recovery.plane.node("cp2").vanish("place_data")
+    approve_and_reconcile(api, driver)
+    patch_spec(api, hold=False)
+    driver.reconcile()
+    journal_length = len(recovery.journal)
+
+    # Simulate a pod that was killed before it reported the failure.
+    api.replace_as_it_is(replace(driver.request, phase=RequestPhase.RUNNING))
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.FAILED, error_code="recovery.step_failed")
+    assert len(recovery.journal) == journal_length
+    assert recovery.plane.is_held
+
+    patch_spec(api, **spec_patches(driver.details.next_step)[command_index])
+    driver.reconcile()
+
+    driver.assert_phase(final_phase)
+    assert recovery.is_recovered() is is_recovered
+    assert not recovery.is_locked
+
+
+@pytest.mark.slow
+def test_failed_verification_keeps_the_hold(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    recovery.cluster["m3"].diverge()
+
+    approve_and_reconcile(api, driver)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.FAILED, error_code="recovery.step_failed")
+    assert recovery.plane.is_held
+    assert "verify-cluster" in driver.request.failure.message
+
+
+@pytest.mark.slow
+def test_abort_stops_and_reverts_a_running_recovery(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    def request_abort() -> None:
+        patch_spec(api, abort=True)
+        driver.send_watch_event()
+
+    original_states = recovery.node_states
+    create_request(api)
+    driver.reconcile()
+    driver.on_next_etcd_start(request_abort)
+
+    approve_and_reconcile(api, driver)
+
+    driver.assert_phase(RequestPhase.ABORTED)
+    assert recovery.node_states == original_states
+    assert not recovery.is_locked
+
+
+@pytest.mark.slow
+def test_does_not_interfere_with_a_recovery_started_from_the_cli(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    recovery.stop_at("place_data")
+
+    create_request(api, hold=True)
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.locked")
+    assert driver.details.assessment is None
+    assert driver.details.held is False

@@ -1,4 +1,4 @@
-"""A plan is carried out, stops, is resumed and is aborted: what is promised of each."""
+"""Running, interrupting, resuming and aborting a recovery."""
 
 from __future__ import annotations
 
@@ -41,118 +41,117 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.signers import Person, signatures_of
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> RecoveryHarness:
-    return RecoveryHarness(tmp_path)
+def command(verb: str, recovery: RecoveryHarness) -> str:
+    return f"etcd-dr recover {verb} {recovery.plan.recovery_id}"
 
 
-def command(verb: str, world: RecoveryHarness) -> str:
-    return f"etcd-dr recover {verb} {world.plan.recovery_id}"
+def local_directory(recovery: RecoveryHarness) -> Path:
+    return recovery.directory / "state" / "recoveries" / recovery.plan.recovery_id
 
 
-def kept_here(world: RecoveryHarness) -> Path:
-    return world.directory / "state" / "recoveries" / world.plan.recovery_id
+def download_count(recovery: RecoveryHarness) -> int:
+    return recovery.store.calls.count(("read", recovery.layout.data(recovery.snapshot.id)))
 
 
-def downloads(world: RecoveryHarness) -> int:
-    return world.store.calls.count(("read", world.layout.data(world.snapshot.id)))
+def run_expecting_usage_error(recovery: RecoveryHarness) -> UsageError:
+    with pytest.raises(UsageError) as raised:
+        recovery.run()
+    return raised.value
 
 
-def refusal(world: RecoveryHarness) -> UsageError:
-    """Return why the plan is not run again."""
-    with pytest.raises(UsageError) as refused:
-        world.run()
-    return refused.value
+# Successful runs
 
 
-# To the end
+def test_runs_and_journals_every_step_of_the_plan(recovery: RecoveryHarness) -> None:
+    """Writers stay fenced until the cluster is verified, and the snapshot is restored only once for all members."""
+    notified_numbers: list[int] = []
 
-
-def test_plan_is_carried_out_to_its_end(world: RecoveryHarness) -> None:
-    """Writers are fenced while the cluster is half made, and the snapshot is restored once for all members."""
-    told: list[int] = []
-
-    outcome = world.run(on_entry=lambda entry: told.append(entry.number))
+    outcome = recovery.run(on_entry=lambda entry: notified_numbers.append(entry.number))
 
     assert outcome.state is RecoveryState.FINISHED
-    assert world.is_recovered()
+    assert recovery.is_recovered()
     assert outcome.report.verification["is_as_predicted"] is True
-    kinds = [entry.kind for entry in world.journal]
-    assert (kinds[0], kinds[-1]) == (EntryKind.BEGUN, EntryKind.FINISHED)
-    assert kinds.count(EntryKind.INTENT) == kinds.count(EntryKind.DONE) == len(world.plan.steps)
-    assert sorted(told) == list(range(1, len(kinds) + 1))
-    done = " ".join(entry.step for entry in world.journal if entry.kind is EntryKind.DONE)
-    assert done.rindex("fence-writers") < done.index("stop-etcd")
-    assert done.rindex("verify-cluster") < done.index("lift-fence")
-    first, *others = world.restorer.orders
+    kinds = [entry.kind for entry in recovery.journal]
+    assert kinds[0] == EntryKind.BEGUN
+    assert kinds[-1] == EntryKind.FINISHED
+    assert kinds.count(EntryKind.INTENT) == kinds.count(EntryKind.DONE) == len(recovery.plan.steps)
+    assert sorted(notified_numbers) == list(range(1, len(kinds) + 1))
+    completed_steps = " ".join(entry.step for entry in recovery.journal if entry.kind is EntryKind.DONE)
+    assert completed_steps.rindex("fence-writers") < completed_steps.index("stop-etcd")
+    assert completed_steps.rindex("verify-cluster") < completed_steps.index("lift-fence")
+    first, *others = recovery.restorer.orders
     assert first.database is None
-    assert [order.database for order in others] == [first.data_dir / "member" / "snap" / "db"] * 2
+    assert [request.database for request in others] == [first.data_dir / "member" / "snap" / "db"] * 2
 
 
-def test_recovery_leaves_a_report_and_no_database_in_clear(world: RecoveryHarness) -> None:
-    """The store has the whole of it, a snapshot of the new cluster, and a marker that knows both ids."""
-    plan, folder = world.plan, f"{world.layout.recoveries}{world.plan.recovery_id}/"
-    for node in world.plane.nodes:
-        node.seconds_per_call, node.on_wait = 0.5, world.clock.advance
+def test_recovery_writes_a_report_and_deletes_unencrypted_databases(recovery: RecoveryHarness) -> None:
+    """The store also gets the plan, the journal, a snapshot of the new cluster and a marker with both cluster IDs."""
+    plan = recovery.plan
+    folder = f"{recovery.layout.recoveries}{recovery.plan.recovery_id}/"
+    for node in recovery.plane.nodes:
+        node.seconds_per_call = 0.5
+        node.on_wait = recovery.clock.advance
 
-    outcome = world.run()
+    outcome = recovery.run()
 
-    report, page = json.loads(world.store.body(f"{folder}report.json")), (kept_here(world) / "report.md").read_text()
+    report = json.loads(recovery.store.body(f"{folder}report.json"))
+    page = (local_directory(recovery) / "report.md").read_text()
     assert report["real_loss_revisions"] == 500
     assert report["recovery_seconds"] == outcome.report.recovery_seconds
     assert report["recovery_seconds"] > 0
     advice = [line.strip() for text in plan.afterwards for line in text.splitlines()]
     assert all(line in page for line in ("500 revisions", *advice))
-    assert [path.name for path in (kept_here(world) / "work").rglob("*") if path.is_file()] == [".held"]
-    assert {f"{folder}{name}" for name in ("plan.json", "report.md", "journal/000001.json")} <= set(world.store.keys)
-    marker = read_marker(world.archive)
+    assert [path.name for path in (local_directory(recovery) / "work").rglob("*") if path.is_file()] == [".held"]
+    assert {f"{folder}{name}" for name in ("plan.json", "report.md", "journal/000001.json")} <= set(recovery.store.keys)
+    marker = read_marker(recovery.archive)
     assert marker is not None
-    assert marker.etcd_cluster_ids == (world.snapshot.manifest.source.cluster_id, f"{world.cluster.cluster_id:x}")
-    assert len(world.catalog.snapshots) == 2
+    assert marker.etcd_cluster_ids == (recovery.snapshot.manifest.source.cluster_id, f"{recovery.cluster.cluster_id:x}")
+    assert len(recovery.catalog.snapshots) == 2
 
 
-def test_finished_recovery_proves_more_than_a_drill_and_is_neither_repeated_nor_aborted(world: RecoveryHarness) -> None:
-    """New data was written since: going back would lose it. To resume it only tidies up."""
+def test_finished_recovery_counts_as_a_drill_and_cannot_be_rerun_or_aborted(recovery: RecoveryHarness) -> None:
+    """An abort would discard the writes since the recovery. A resume only cleans up."""
 
     def readiness() -> set[str]:
-        now, archive = world.clock.now(), world.archive
+        now = recovery.clock.now()
+        archive = recovery.archive
         read_catalog(archive, with_recoveries=True)
         catalog = read_catalog(archive, with_recoveries=True)
         facts = ReadinessFacts(cluster="prod", now=now, catalog=catalog, read_at=now)
-        return {each.code for each in evaluate_readiness(facts).reasons} & {"drill.never", "recovery.proven"}
+        return {reason.code for reason in evaluate_readiness(facts).reasons} & {"drill.never", "recovery.proven"}
 
     assert readiness() == {"drill.never"}
-    world.run()
+    recovery.run()
     assert readiness() == {"recovery.proven"}
 
-    with pytest.raises(UsageError) as not_aborted:
-        world.abort()
-    assert world.is_recovered()
-    not_repeated = refusal(world)
-    assert not_aborted.value.context["state"] == not_repeated.context["state"] == "finished"
-    assert "resume" not in not_repeated.next_step
-    assert not world.is_locked
-    assert world.resume().state is RecoveryState.FINISHED
-    assert not world.is_locked
+    with pytest.raises(UsageError) as abort_error:
+        recovery.abort()
+    assert recovery.is_recovered()
+    rerun_error = run_expecting_usage_error(recovery)
+    assert abort_error.value.context["state"] == rerun_error.context["state"] == "finished"
+    assert "resume" not in rerun_error.next_step
+    assert not recovery.is_locked
+    assert recovery.resume().state is RecoveryState.FINISHED
+    assert not recovery.is_locked
 
 
 @pytest.mark.slow
-def test_recovery_without_the_signing_key_says_who_has_to_vouch_for_its_snapshot(world: RecoveryHarness) -> None:
-    """The next recovery would pass it over, and go back behind this one."""
-    plan = world.restore_plan()
-    world.store.signatures = signatures_of(world.directory, trusting=[Person(world.directory, "operator")])
+def test_report_asks_to_sign_the_new_snapshot_if_the_signing_key_is_missing(recovery: RecoveryHarness) -> None:
+    """Otherwise, the next recovery would skip the unsigned snapshot and restore older data."""
+    plan = recovery.restore_plan()
+    recovery.store.signatures = signatures_of(recovery.directory, trusting=[Person(recovery.directory, "operator")])
 
-    report = world.run(plan).report
+    report = recovery.run(plan).report
 
     sign = f"snapshot sign --cluster prod {report.snapshot['snapshot_id']}"
     assert [line for line in report.afterwards if line.endswith(sign)]
 
 
-# Before anything is touched
+# Checks before any node is changed
 
 
-class WithWrongRecipient:
-    """Tools with which no snapshot can be encrypted."""
+class InvalidRecipientTools:
+    """Step dependencies that fail to create an encoder."""
 
     def __init__(self, tools: RecoveryStepDependencies) -> None:
         self._tools = tools
@@ -162,194 +161,212 @@ class WithWrongRecipient:
 
     @property
     def encoder(self) -> Encoder:
-        raise RecipientInvalid("is no recipient", subject="age1wrong", next_step="Correct it.")
+        raise RecipientInvalid("invalid recipient", subject="age1wrong", next_step="Correct it.")
 
 
-def test_recipient_that_cannot_be_used_is_told_first(world: RecoveryHarness) -> None:
-    """It would else show when all is done; who has no time for it goes on without."""
-    ports = world.recovery_ports()
+def test_invalid_recipient_fails_the_first_step(recovery: RecoveryHarness) -> None:
+    """Otherwise, the error would appear only at the final snapshot. The hint explains how to skip that snapshot."""
+    ports = recovery.recovery_ports()
 
-    failed = world.fail(ports=replace(ports, tools=WithWrongRecipient(ports.tools)))
+    error = recovery.fail(ports=replace(ports, tools=InvalidRecipientTools(ports.tools)))
 
-    assert "is no recipient" in failed.message
-    assert world.node_calls <= {"look", "room"}
-    assert failed.context["step"] == world.plan.steps[0].id
-    assert f"{command('resume', world)} --without-store" in failed.next_step
-    world.resume()
-    assert world.is_recovered()
+    assert "invalid recipient" in error.message
+    assert recovery.node_calls <= {"look", "free_disk_bytes"}
+    assert error.context["step"] == recovery.plan.steps[0].id
+    assert f"{command('resume', recovery)} --without-store" in error.next_step
+    recovery.resume()
+    assert recovery.is_recovered()
 
 
-def test_stale_plan_is_refused_and_locks_nobody_out(world: RecoveryHarness) -> None:
-    plan = world.restore_plan()
-    world.keep_data_of("cp1")
+def test_stale_plan_is_rejected_and_the_lock_is_released(recovery: RecoveryHarness) -> None:
+    plan = recovery.restore_plan()
+    recovery.keep_data_of("cp1")
 
     with pytest.raises(PlanStale, match="m1"):
-        world.run(plan)
+        recovery.run(plan)
 
-    assert world.node_calls == {"look"}
-    assert not world.is_locked
-    assert [entry.kind for entry in world.journal] == [EntryKind.ABORTED]
-
-
-def test_member_that_stands_still_for_some_seconds_makes_no_plan_stale(world: RecoveryHarness) -> None:
-    plan = world.plan
-    looks = [*[plan.facts.model_copy(update={"standing": "lost"})] * 5, plan.facts]
-
-    outcome = run_plan(plan, world.recovery_ports(), by="me", read_facts=lambda: looks.pop(0))
-
-    assert (outcome.state, looks) == (RecoveryState.FINISHED, [])
+    assert recovery.node_calls == {"look"}
+    assert not recovery.is_locked
+    assert [entry.kind for entry in recovery.journal] == [EntryKind.ABORTED]
 
 
-def test_last_look_that_is_stopped_locks_nobody_out(world: RecoveryHarness) -> None:
-    def look() -> PlanFacts:
-        world.cancellation.cancel("SIGINT")
-        return world.plan.facts.model_copy(update={"standing": "lost"})
+def test_brief_loss_of_quorum_does_not_make_the_plan_stale(recovery: RecoveryHarness) -> None:
+    plan = recovery.plan
+    readings = [*[plan.facts.model_copy(update={"standing": "lost"})] * 5, plan.facts]
+
+    outcome = run_plan(plan, recovery.recovery_ports(), by="me", read_facts=lambda: readings.pop(0))
+
+    assert outcome.state == RecoveryState.FINISHED
+    assert readings == []
+
+
+def test_cancellation_during_the_staleness_check_releases_the_lock(recovery: RecoveryHarness) -> None:
+    def read_facts() -> PlanFacts:
+        recovery.cancellation.cancel("SIGINT")
+        return recovery.plan.facts.model_copy(update={"standing": "lost"})
 
     with pytest.raises(Cancelled) as raised:
-        run_plan(world.plan, world.recovery_ports(), by="me", read_facts=look)
+        run_plan(recovery.plan, recovery.recovery_ports(), by="me", read_facts=read_facts)
 
     assert "etcd-dr recover plan" in raised.value.next_step
     assert "recover resume" not in raised.value.next_step
-    assert not world.is_locked
-    assert [entry.kind for entry in world.journal] == [EntryKind.ABORTED]
+    assert not recovery.is_locked
+    assert [entry.kind for entry in recovery.journal] == [EntryKind.ABORTED]
 
 
-def test_store_that_cannot_be_written_needs_the_explicit_wish(world: RecoveryHarness) -> None:
-    """Nobody could be kept out: the run ends before it begins, unless that was wished; then it only reads."""
-    world.store.fail("put", StoreDenied("no right to write"), times=1000)
+def test_read_only_store_requires_the_without_store_option(recovery: RecoveryHarness) -> None:
+    """Without write access, the recovery cannot acquire the lock that prevents concurrent recoveries."""
+    recovery.store.fail("put", StoreDenied("write access denied"), times=1000)
 
-    with pytest.raises(StoreDenied) as refused:
-        world.run()
-    assert "--without-store" in refused.value.next_step
-    assert world.node_calls == {"look"}
+    with pytest.raises(StoreDenied) as raised:
+        recovery.run()
+    assert "--without-store" in raised.value.next_step
+    assert recovery.node_calls == {"look"}
 
-    outcome = world.run(ports=world.recovery_ports(state="alone", without_store=True))
+    outcome = recovery.run(ports=recovery.recovery_ports(state="alone", without_store=True))
     assert outcome.state is RecoveryState.FINISHED
     assert any("without the store" in warning for warning in outcome.warnings)
     assert any("--accept-new-cluster-id" in warning for warning in outcome.warnings)
-    assert not world.is_locked
+    assert not recovery.is_locked
 
 
-# Stopped and resumed
+# Interrupting and resuming
 
 
-def test_node_that_vanishes_stops_the_run_after_its_phase_and_resume_goes_on(world: RecoveryHarness) -> None:
-    """The siblings of a failed step end their work; nothing is fetched, built or placed twice."""
-    failed = world.stop_at("place_data")
+def test_unreachable_node_stops_the_run_after_the_phase_and_resume_continues(recovery: RecoveryHarness) -> None:
+    """The other steps of the phase finish. Nothing is downloaded, built or installed twice."""
+    error = recovery.stop_at("place_data")
 
-    assert isinstance(failed.__cause__, NodeUnreachable)
-    assert failed.context["is_verified"] is False
-    assert "discards" not in failed.next_step
-    assert all(command(verb, world) in failed.next_step for verb in ("resume", "abort"))
-    assert [node.data is not None for node in world.plane.nodes] == [True, False, True]
-    assert world.is_locked
+    assert isinstance(error.__cause__, NodeUnreachable)
+    assert error.context["is_verified"] is False
+    assert "discards" not in error.next_step
+    assert all(command(verb, recovery) in error.next_step for verb in ("resume", "abort"))
+    assert [node.data is not None for node in recovery.plane.nodes] == [True, False, True]
+    assert recovery.is_locked
 
-    before = downloads(world)
-    world.resume()
-    assert world.is_recovered()
-    assert world.plane.node("cp1").calls.count("place_data") == 1
-    assert (downloads(world), len(world.restorer.orders)) == (before, len(NODES))
+    before = download_count(recovery)
+    recovery.resume()
+    assert recovery.is_recovered()
+    assert recovery.plane.node("cp1").calls.count("place_data") == 1
+    assert download_count(recovery) == before
+    assert len(recovery.restorer.orders) == len(NODES)
 
 
-def test_answers_that_were_lost_do_no_harm(world: RecoveryHarness) -> None:
-    """The work was done and the node vanished before it said so: each step is simply carried out again."""
+def test_steps_can_be_repeated_after_a_lost_response(recovery: RecoveryHarness) -> None:
     calls = ["fence_writers", "stop_etcd", "set_data_aside", "place_data", "start_etcd"]
     for call in calls:
-        world.plane.node("cp3").vanish(call, halfway=True)
+        recovery.plane.node("cp3").vanish(call, halfway=True)
 
-    steps = [world.fail().context["step"]]
+    steps = [recovery.fail().context["step"]]
     for _ in calls[1:]:
         with pytest.raises(StepFailed) as raised:
-            world.resume()
+            recovery.resume()
         steps.append(raised.value.context["step"])
-    world.resume()
+    recovery.resume()
 
     assert all(call.replace("_", "-") in str(step) for call, step in zip(calls, steps, strict=True))
-    assert world.is_recovered()
+    assert recovery.is_recovered()
 
 
 @pytest.mark.slow
-def test_restore_that_fails_is_told_once_and_made_up_for(world: RecoveryHarness) -> None:
-    """The members that waited for its database neither hang nor repeat the reason."""
-    world.restorer.failures.append(ToolFailed("snapshot restore was ended by signal 9"))
+def test_failed_restore_is_reported_once_and_retried_on_resume(recovery: RecoveryHarness) -> None:
+    """The steps that wait for the restored database must not hang or repeat the error."""
+    recovery.restorer.failures.append(ToolFailed("snapshot restore was ended by signal 9"))
 
-    failed = str(world.fail())
+    error = str(recovery.fail())
 
-    assert "signal 9" in failed
-    assert "in this phase also failed" not in failed
-    assert world.restorer.orders == []
-    world.resume()
-    assert world.is_recovered()
-    assert len(world.restorer.orders) == len(NODES)
+    assert "signal 9" in error
+    assert "in this phase also failed" not in error
+    assert recovery.restorer.orders == []
+    recovery.resume()
+    assert recovery.is_recovered()
+    assert len(recovery.restorer.orders) == len(NODES)
 
 
 @pytest.mark.slow
-def test_fetched_file_that_changed_is_fetched_anew(world: RecoveryHarness) -> None:
-    world.stop_at("stop_etcd")
-    source, before = kept_here(world) / "work" / "source" / "snapshot.db", downloads(world)
+def test_resume_downloads_the_snapshot_again_if_the_local_file_changed(recovery: RecoveryHarness) -> None:
+    recovery.stop_at("stop_etcd")
+    source = local_directory(recovery) / "work" / "source" / "snapshot.db"
+    before = download_count(recovery)
     source.write_bytes(source.read_bytes()[:-1] + b"x")
-    for built in (kept_here(world) / "work" / "built").iterdir():
+    for built in (local_directory(recovery) / "work" / "built").iterdir():
         shutil.rmtree(built)
 
-    world.resume()
+    recovery.resume()
 
-    assert downloads(world) == before + 1
-    assert world.is_recovered()
+    assert download_count(recovery) == before + 1
+    assert recovery.is_recovered()
 
 
-def test_store_that_vanishes_half_way_gets_what_it_lacks_later(world: RecoveryHarness) -> None:
-    """Only the last steps need it, and by then nobody must abort a cluster that serves."""
-    failed = world.fail(on_entry=when_done("stop-etcd", lambda: setattr(world.store.faults, "is_gone", True)))
-    world.store.faults.is_gone = False
-    outcome = world.resume()
+def test_store_that_fails_during_the_run_catches_up_on_resume(recovery: RecoveryHarness) -> None:
+    """Only the last steps need the store. The cluster is serving by then, so the hint warns against an abort."""
 
-    assert "accept-cluster-id" in failed.message
-    assert failed.context["is_verified"] is True
-    assert "--without-store" in failed.next_step
-    assert "discards" in failed.next_step  # what an abort would do now
-    assert world.is_recovered()
+    def disconnect_store() -> None:
+        recovery.store.faults.is_gone = True
+
+    error = recovery.fail(on_entry=when_done("stop-etcd", disconnect_store))
+    recovery.store.faults.is_gone = False
+    outcome = recovery.resume()
+
+    assert "accept-cluster-id" in error.message
+    assert error.context["is_verified"] is True
+    assert "--without-store" in error.next_step
+    assert "discards" in error.next_step
+    assert recovery.is_recovered()
     assert outcome.lag == 0
-    assert [entry.number for entry in world.journal] == list(range(1, len(outcome.report.timeline) + 1))
+    assert [entry.number for entry in recovery.journal] == list(range(1, len(outcome.report.timeline) + 1))
 
 
-@pytest.mark.parametrize("moment", ["between steps", "in a download", "in a wait"])
-def test_ctrl_c_is_heard_at_once_and_leaves_a_journal_that_resume_understands(
-    world: RecoveryHarness, moment: str
-) -> None:
-    plan, last = world.plan, world.plane.node("cp3")
+def assert_stopped_and_resumable(recovery: RecoveryHarness, error: Cancelled) -> None:
+    assert recovery.journal[-1].kind is EntryKind.STOPPED
+    assert command("resume", recovery) in error.next_step
+    recovery.resume()
+    assert recovery.is_recovered()
 
-    def press(*_: object) -> None:
-        world.cancellation.cancel("SIGINT")
 
-    if moment == "in a download":
-        world.store.faults.on_chunk = press
-    if moment == "in a wait":
-        last.on_start = press
+def test_resumes_after_ctrl_c_between_steps(recovery: RecoveryHarness) -> None:
     with pytest.raises(Cancelled) as raised:
-        world.run(plan, on_entry=when_done("set-data-aside" if moment == "between steps" else "no step", press))
-    world.store.faults.on_chunk = None
+        recovery.run(on_entry=when_done("set-data-aside", lambda: recovery.cancellation.cancel("SIGINT")))
 
-    assert world.journal[-1].kind is EntryKind.STOPPED
-    assert command("resume", world) in raised.value.next_step
-    world.follow()
-    if last.is_running:
-        last.on_start(last)
-    world.resume()
-    assert world.is_recovered()
+    assert_stopped_and_resumable(recovery, raised.value)
+
+
+def test_resumes_after_ctrl_c_during_a_download(recovery: RecoveryHarness) -> None:
+    plan = recovery.restore_plan()
+    recovery.store.faults.on_chunk = lambda *_: recovery.cancellation.cancel("SIGINT")
+
+    with pytest.raises(Cancelled) as raised:
+        recovery.run(plan)
+    recovery.store.faults.on_chunk = None
+
+    assert_stopped_and_resumable(recovery, raised.value)
+
+
+def test_resumes_after_ctrl_c_while_waiting_for_a_member(recovery: RecoveryHarness) -> None:
+    node = recovery.plane.node("cp3")
+    start_member = node.on_start
+    node.on_start = lambda _: recovery.cancellation.cancel("SIGINT")
+
+    with pytest.raises(Cancelled) as raised:
+        recovery.run()
+    node.on_start = start_member
+    start_member(node)
+
+    assert_stopped_and_resumable(recovery, raised.value)
 
 
 @pytest.mark.slow
-def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: RecoveryHarness) -> None:
-    hand = ManualStep(
-        id="00-by-hand", phase=-1, title="by hand", why="nobody can", check="said", instruction="plug it in"
+def test_manual_step_pauses_the_run_and_resume_continues_after_it(recovery: RecoveryHarness) -> None:
+    manual_step = ManualStep(
+        id="00-by-hand", phase=-1, title="manual step", why="a reason", check="a check", instruction="plug it in"
     )
 
     with pytest.raises(HandsNeeded, match="plug it in") as raised:
-        world.run(world.plan.model_copy(update={"steps": (hand, *world.plan.steps)}))
-    world.resume()
+        recovery.run(recovery.plan.model_copy(update={"steps": (manual_step, *recovery.plan.steps)}))
+    recovery.resume()
 
-    assert command("resume", world) in raised.value.next_step
-    assert world.is_recovered()
+    assert command("resume", recovery) in raised.value.next_step
+    assert recovery.is_recovered()
 
 
 @pytest.mark.parametrize(
@@ -361,139 +378,148 @@ def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: Rec
     ids=["hint", "earlier release"],
 )
 def test_manual_step_shows_its_task_and_command(
-    world: RecoveryHarness, instruction: str, task: str, commands: list[str]
+    recovery: RecoveryHarness, instruction: str, task: str, commands: list[str]
 ) -> None:
     manual_step = ManualStep(id="00-by-hand", phase=-1, title="manual step", instruction=instruction)
 
     with pytest.raises(HandsNeeded) as raised:
-        world.run(world.plan.model_copy(update={"steps": (manual_step, *world.plan.steps)}))
+        recovery.run(recovery.plan.model_copy(update={"steps": (manual_step, *recovery.plan.steps)}))
 
     assert raised.value.message == f"manual step required: {task}"
-    assert hint_commands(raised.value.next_step) == [*commands, f"etcd-dr recover resume {world.plan.recovery_id}"]
+    assert hint_commands(raised.value.next_step) == [*commands, f"etcd-dr recover resume {recovery.plan.recovery_id}"]
 
 
-# Somebody else
+# Multiple users
 
 
-def test_another_person_sees_where_it_stands_and_takes_over_only_by_saying_so(world: RecoveryHarness) -> None:
-    """On that machine only the data of the node that lacks it is built."""
-    world.stop_at("place_data")
-    world.restorer.orders.clear()
+def test_another_user_can_read_the_status_and_must_take_over_explicitly(recovery: RecoveryHarness) -> None:
+    """The second machine builds data only for the node that still needs it."""
+    recovery.stop_at("place_data")
+    recovery.restorer.orders.clear()
 
-    status = read_recovery(world.plan.recovery_id, world.recovery_ports(state="office").journal, archive=world.archive)
-    with pytest.raises(RecoveryLocked) as unasked:
-        world.resume(state="office", by=BOB)
-    outcome = world.take_over()
+    status = read_recovery(
+        recovery.plan.recovery_id, recovery.recovery_ports(state="office").journal, archive=recovery.archive
+    )
+    with pytest.raises(RecoveryLocked) as without_take_over:
+        recovery.resume(state="office", by=BOB)
+    outcome = recovery.take_over()
 
     [failed] = [step.id for step in status.steps if step.state == "failed"]
     assert "place-data-cp2" in failed
-    assert (status.state, status.lock and status.lock.by) == (RecoveryState.UNDER_WAY, ALICE)
+    assert status.state == RecoveryState.UNDER_WAY
+    assert (status.lock and status.lock.by) == ALICE
     assert status.last_failure is not None
-    assert status.commands == (command("resume", world), command("abort", world))
+    assert status.commands == (command("resume", recovery), command("abort", recovery))
     assert status.done_count == [step.state for step in status.steps].count("done") > 0
-    assert "--take-over" in unasked.value.next_step
+    assert "--take-over" in without_take_over.value.next_step
     assert any(ALICE in warning for warning in outcome.warnings)
-    assert [order.name for order in world.restorer.orders] == ["m2"]
-    assert world.is_recovered()
+    assert [request.name for request in recovery.restorer.orders] == ["m2"]
+    assert recovery.is_recovered()
 
 
-def test_two_people_cannot_recover_one_cluster(world: RecoveryHarness) -> None:
-    """Neither with two plans, nor with one: who was taken over from collides in the journal, not on the nodes."""
-    first, second = world.plan, world.restore_plan()
-    world.stop_at("stop_etcd")
+def test_two_users_cannot_recover_a_cluster_concurrently(recovery: RecoveryHarness) -> None:
+    """The lock blocks a second plan. After a takeover, the first user cannot resume the original plan."""
+    first = recovery.plan
+    second = recovery.restore_plan()
+    recovery.stop_at("stop_etcd")
 
     with pytest.raises(RecoveryLocked) as raised:
-        world.run(second, ports=world.recovery_ports(state="third"), by=BOB)
-    assert (raised.value.context["by"], raised.value.context["recovery_id"]) == (ALICE, first.recovery_id)
+        recovery.run(second, ports=recovery.recovery_ports(state="third"), by=BOB)
+    assert raised.value.context["by"] == ALICE
+    assert raised.value.context["recovery_id"] == first.recovery_id
     assert "2026-08-20" in raised.value.message
     assert first.recovery_id in raised.value.next_step
 
-    world.plan = first
-    world.plane.node("cp2").vanish("place_data")
+    recovery.plan = first
+    recovery.plane.node("cp2").vanish("place_data")
     with pytest.raises(StepFailed):
-        world.take_over()
+        recovery.take_over()
     with pytest.raises((Busy, RecoveryLocked)):
-        world.resume()
+        recovery.resume()
 
 
-def test_lock_whose_run_was_killed_before_it_kept_its_plan_can_be_released(world: RecoveryHarness) -> None:
+def test_abort_releases_the_lock_of_a_run_that_never_stored_its_plan(recovery: RecoveryHarness) -> None:
     with pytest.raises(RecoveryError, match="recovery not found"):
-        world.abort()
-    acquire_lock(world.archive, RecoveryLock(recovery_id="killed", by=BOB, place="/gone", since=world.clock.now()))
+        recovery.abort()
+    acquire_lock(
+        recovery.archive, RecoveryLock(recovery_id="killed", by=BOB, place="/gone", since=recovery.clock.now())
+    )
 
     with pytest.raises(RecoveryLocked):
-        world.run()
+        recovery.run()
     with pytest.raises(RecoveryError, match="recovery not found"):
-        abort_recovery("killed", world.recovery_ports(), by=ALICE)
-    world.run()
+        abort_recovery("killed", recovery.recovery_ports(), by=ALICE)
+    recovery.run()
 
-    assert world.is_recovered()
+    assert recovery.is_recovered()
 
 
-def test_plan_that_was_changed_after_it_was_confirmed_is_not_resumed(world: RecoveryHarness) -> None:
-    world.stop_at("stop_etcd")
-    key = f"{world.layout.recoveries}{world.plan.recovery_id}/plan.json"
-    world.store.plant(key, world.store.body(key).replace(b"restore it", b"restore IT"))
+def test_resume_rejects_a_plan_that_was_modified_after_confirmation(recovery: RecoveryHarness) -> None:
+    recovery.stop_at("stop_etcd")
+    key = f"{recovery.layout.recoveries}{recovery.plan.recovery_id}/plan.json"
+    recovery.store.plant(key, recovery.store.body(key).replace(b"restore it", b"restore IT"))
 
     with pytest.raises(JournalDamaged, match="digest"):
-        world.take_over()
+        recovery.take_over()
 
 
 @pytest.mark.slow
-def test_survivor_that_was_set_aside_is_read_again_on_another_machine(world: RecoveryHarness) -> None:
-    """Its data gets its name back for the reading only. Without NOSPACE nobody waits for a defragmentation."""
-    world.plan, node = world.rebuild_plan(), world.plane.node("cp1")
+def test_survivor_that_was_set_aside_is_read_again_on_another_machine(recovery: RecoveryHarness) -> None:
+    """The data directory is moved back only to be read. Without a NOSPACE alarm, defragmentation is skipped."""
+    recovery.plan = recovery.rebuild_plan()
+    node = recovery.plane.node("cp1")
     before = node.data
-    world.stop_at("place_data", node="cp1")
+    recovery.stop_at("place_data", node="cp1")
 
-    world.take_over()
+    recovery.take_over()
 
-    assert world.is_recovered()
-    assert (node.aside, node.abandoned) == ({world.plan.recovery_id: before}, [])
-    assert not {"compact", "defragment"} & {method for _, method in world.cluster.calls}
-
-
-# Aborted
+    assert recovery.is_recovered()
+    assert node.aside == {recovery.plan.recovery_id: before}
+    assert node.abandoned == []
+    assert not {"compact", "defragment"} & {method for _, method in recovery.cluster.calls}
 
 
-def test_abort_puts_everything_back(world: RecoveryHarness) -> None:
-    """Old data has its name again, writers and etcd run as before, what was placed stays beside as abandoned."""
-    world.keep_old_data()
-    before = world.node_states
-    world.stop_at("start_etcd", node="cp1")
+# Aborting
 
-    outcome = world.abort()
 
-    assert world.node_states == before
+def test_abort_restores_the_original_state_of_every_node(recovery: RecoveryHarness) -> None:
+    """The data that the recovery installed is set aside instead of deleted."""
+    recovery.keep_old_data()
+    before = recovery.node_states
+    recovery.stop_at("start_etcd", node="cp1")
+
+    outcome = recovery.abort()
+
+    assert recovery.node_states == before
     assert outcome.state is RecoveryState.ABORTED
-    assert not world.is_locked
-    assert all(len(node.abandoned) == 1 for node in world.plane.nodes)
+    assert not recovery.is_locked
+    assert all(len(node.abandoned) == 1 for node in recovery.plane.nodes)
 
 
-def test_abort_that_fails_is_carried_on_and_each_state_has_its_next_step(world: RecoveryHarness) -> None:
-    first = world.plan
-    world.stop_at("start_etcd", node="cp1")
-    world.plane.node("cp2").vanish("put_data_back")
+def test_failed_abort_can_be_retried_and_hints_match_the_recovery_state(recovery: RecoveryHarness) -> None:
+    first = recovery.plan
+    recovery.stop_at("start_etcd", node="cp1")
+    recovery.plane.node("cp2").vanish("revert_data")
 
-    under_way = refusal(world)
-    with pytest.raises(StepFailed) as failed:
-        world.abort()
+    under_way = run_expecting_usage_error(recovery)
+    with pytest.raises(StepFailed) as abort_failure:
+        recovery.abort()
     with pytest.raises(UsageError) as aborting:
-        world.resume()
-    assert world.abort().state is RecoveryState.ABORTED
-    aborted = refusal(world)
+        recovery.resume()
+    assert recovery.abort().state is RecoveryState.ABORTED
+    aborted = run_expecting_usage_error(recovery)
 
-    states = [refused.context["state"] for refused in (under_way, aborting.value, aborted)]
+    states = [error.context["state"] for error in (under_way, aborting.value, aborted)]
     assert states == ["under-way", "aborting", "aborted"]
-    assert command("resume", world) in under_way.next_step
-    assert command("abort", world) in failed.value.next_step
-    assert "recover resume" not in failed.value.next_step
+    assert command("resume", recovery) in under_way.next_step
+    assert command("abort", recovery) in abort_failure.value.next_step
+    assert "recover resume" not in abort_failure.value.next_step
     assert "recover plan" in aborted.next_step
     assert "resume" not in aborted.next_step
 
-    world.run(world.restore_plan())
-    listed = read_recoveries(world.recovery_ports().journal, archive=world.archive)
-    assert [(each.recovery_id, each.state, each.commands) for each in listed] == [
+    recovery.run(recovery.restore_plan())
+    statuses = read_recoveries(recovery.recovery_ports().journal, archive=recovery.archive)
+    assert [(status.recovery_id, status.state, status.commands) for status in statuses] == [
         (first.recovery_id, RecoveryState.ABORTED, ()),
-        (world.plan.recovery_id, RecoveryState.FINISHED, ()),
+        (recovery.plan.recovery_id, RecoveryState.FINISHED, ()),
     ]

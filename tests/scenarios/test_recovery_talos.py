@@ -1,33 +1,21 @@
-"""Recoveries on Talos over nodes in memory: what each step makes of a hardship, and plans of earlier versions.
-
-A row is orders to `TalosWorld`, whose three nodes serve, and what the step then tells: its facts, or `error`,
-`message`, `next_step` and the context of what it raises, and always the `seconds` that it waited.
-Of a sentence a part is enough.
-"""
+"""Failure handling of individual recovery steps on in-memory Talos nodes."""
 
 from __future__ import annotations
 
-import io
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from builders.environment import FakeEnvironment
-from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
-from etcd_dr.adapters.local_files import AtomicFileSink
-from etcd_dr.cli.output import Screen
-from etcd_dr.cli.recovery.result_pages import RecoveryProgressPrinter
-from etcd_dr.domain.cluster import Alarm, Member
+from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState, StepFacts, parse_plan_file
-from etcd_dr.domain.recovery.plan import Plan, SourceChoice
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
 from etcd_dr.errors import (
     EtcdDrError,
@@ -35,430 +23,627 @@ from etcd_dr.errors import (
     MemberTimeout,
     MemberUnreachable,
     NodeFault,
-    StepFailed,
     VerificationFailed,
 )
-from etcd_dr.workflows.journal.status import read_recovery
-from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery import member_steps, talos_steps
 from etcd_dr.workflows.recovery.cluster_steps import await_members
-from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryLimits, RecoveryPorts
-from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
-from fakes.etcd import FakeCluster, FakeMember
-from fakes.etcd_admin import FakeAdminConnector
-from fakes.talos import FakeFleet, FakeNode
-from rows import bend, rows
+from fakes.talos import FakeNode
+from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, TalosRunner
 
-STORED = Path(__file__).parents[1] / "unit" / "domain" / "recovery" / "stored_plans"
-ALICE = "alice@home"
-ONE, TWO, THREE = (f"10.0.0.{number}" for number in (1, 2, 3))
-STEP: dict[str, Any] = {"id": "1", "phase": 0, "title": "", "why": "", "check": ""}
-SENTENCES = ("message", "next_step", "skipped")
-Told = dict[str, object]
+STEP_FIELDS: dict[str, Any] = {"id": "1", "phase": 0, "title": "", "why": "", "check": ""}
+WIPE = steps.TalosWipe(node=CP1_ADDRESS, labels=("EPHEMERAL",), **STEP_FIELDS)
+FIRST_BOOT_ID = "0a1b2c3d"
+SECOND_BOOT_ID = "0a1b2c3e"
+FULL_DISK = talos.MountUsage("/var", 50 << 30, 1024)
 
 
-def stored(name: str) -> Plan:
-    return parse_plan_file((STORED / f"{name}.json").read_bytes(), subject=name)
+@pytest.fixture
+def runner(tmp_path: Path) -> TalosRunner:
+    return TalosRunner(tmp_path)
 
 
-class Promoter:
-    """etcd's own API on every node, as it is configured beside Talos: after its refusals, it promotes the learner."""
+@contextmanager
+def raises_exactly(error_type: type[EtcdDrError], message: str = "") -> Iterator[pytest.ExceptionInfo[EtcdDrError]]:
+    """Expect an error of this type, not of a subclass, whose message contains `message`."""
+    with pytest.raises(error_type) as raised:
+        yield raised
+    assert raised.type is error_type
+    assert message in raised.value.message
 
-    endpoints = (f"https://{TWO}:2379", f"https://{ONE}:2379")
 
-    def __init__(self, world: TalosWorld, refusals: list[EtcdError]) -> None:
-        self._world, self._refusals = world, refusals
+def reject_calls(node: FakeNode, call: str, *, reason: str = "refused") -> None:
+    node.fail(call, node.refusal(call, reason, "etcdserver: no leader"))
 
-    def connect_admin(self, endpoint: str) -> Promoter:
-        assert endpoint == f"https://{ONE}:2379", "through the node that serves"
+
+# Preflight repeats the planner's checks, because the plan may come from an earlier release.
+
+
+def run_preflight(runner: TalosRunner, *later_steps: steps.Step) -> StepFacts:
+    source = SourceChoice(kind="snapshot", name="S", revision=1, plain_size_bytes=1 << 30)
+    runner.plan = runner.plan.model_copy(update={"steps": later_steps, "source": source})
+    step = steps.TalosPreflight(nodes=(CP1_ADDRESS,), target=CP1_ADDRESS, **STEP_FIELDS)
+    try:
+        return runner.execute(talos_steps.preflight, step)
+    finally:
+        # Preflight must not change the node, or wait for a member list, which requires quorum.
+        assert {"Reset", "Reboot", "EtcdMemberList"}.isdisjoint(runner.cp1.asked)
+
+
+def test_preflight_accepts_a_container_that_needs_no_wipe_or_reboot(runner: TalosRunner) -> None:
+    runner.cp1.mode = "container"
+
+    facts = run_preflight(runner)
+
+    assert facts[f"boot_id of {CP1_ADDRESS}"] == FIRST_BOOT_ID
+
+
+def test_preflight_rejects_wiping_a_container(runner: TalosRunner) -> None:
+    runner.cp1.mode = "container"
+
+    with raises_exactly(NodeFault, "container") as raised:
+        run_preflight(runner, WIPE)
+
+    assert "--disaster-copy" in raised.value.next_step
+
+
+def test_preflight_rejects_rebooting_a_container(runner: TalosRunner) -> None:
+    runner.cp1.mode = "container"
+
+    with raises_exactly(NodeFault, "container") as raised:
+        run_preflight(runner, steps.TalosReboot(node=CP1_ADDRESS, **STEP_FIELDS))
+
+    assert "docker restart talos-1" in raised.value.next_step
+
+
+def test_preflight_rejects_an_init_node_which_would_ignore_the_snapshot(runner: TalosRunner) -> None:
+    runner.cp1.publish(talos.MACHINE_TYPE, "machine-type", "init")
+
+    with raises_exactly(NodeFault, "has machine type init"):
+        run_preflight(runner)
+
+
+def test_preflight_accepts_a_full_disk_that_will_be_wiped(runner: TalosRunner) -> None:
+    runner.cp1.var = FULL_DISK
+
+    facts = run_preflight(runner, WIPE)
+
+    assert facts[f"boot_id of {CP1_ADDRESS}"] == FIRST_BOOT_ID
+
+
+def test_preflight_rejects_a_full_disk_that_will_not_be_wiped(runner: TalosRunner) -> None:
+    runner.cp1.var = FULL_DISK
+
+    with raises_exactly(NodeFault, "on /var: the recovery requires") as raised:
+        run_preflight(runner)
+
+    assert raised.value.context["free_bytes"] == 1024
+
+
+# Wiping a node
+
+
+def test_wipe_is_confirmed_by_a_new_boot_id(runner: TalosRunner) -> None:
+    facts = runner.execute(talos_steps.wipe, WIPE)
+
+    assert facts["was_reset"] is True
+    assert facts["boot_id"] == SECOND_BOOT_ID
+    assert runner.cp1.asked.count("Reset") == 1
+
+
+def test_wipe_skips_an_empty_node(runner: TalosRunner) -> None:
+    runner.cp1.lose_data()
+
+    facts = runner.execute(talos_steps.wipe, WIPE)
+
+    assert facts["boot_id"] == SECOND_BOOT_ID
+    assert "Reset" not in runner.cp1.asked
+
+
+def test_wipe_waits_for_the_reboot_after_a_lost_response(runner: TalosRunner) -> None:
+    runner.cp1.fail("Reset", MemberUnreachable("no route"))
+    runner.call_later(10, runner.cp1.lose_data)
+
+    runner.execute(talos_steps.wipe, WIPE)
+
+    assert runner.elapsed_seconds == 10
+    assert runner.cp1.asked.count("Reset") == 1
+
+
+def test_wipe_times_out_if_the_node_does_not_reboot(runner: TalosRunner) -> None:
+    runner.cp1.fail("Reset", MemberUnreachable("no route"))
+
+    with raises_exactly(MemberTimeout, "the node has not rebooted"):
+        runner.execute(talos_steps.wipe, WIPE)
+
+    assert runner.elapsed_seconds == 60
+    assert runner.cp1.asked.count("Reset") == 1
+
+
+def test_wipe_times_out_if_the_data_is_on_another_partition(runner: TalosRunner) -> None:
+    runner.cp1.data_partition = "ETCD"
+
+    with raises_exactly(MemberTimeout, "etcd is Running"):
+        runner.execute(talos_steps.wipe, WIPE)
+
+    assert runner.cp1.asked.count("Reset") == 1
+
+
+# Waiting until a node is ready for the bootstrap
+
+AWAIT_READY = steps.TalosAwaitReady(nodes=(CP1_ADDRESS,), deadline_seconds=10, **STEP_FIELDS)
+
+
+def test_empty_node_is_ready_immediately(runner: TalosRunner) -> None:
+    runner.cp1.lose_data()
+
+    facts = runner.execute(talos_steps.await_ready, AWAIT_READY)
+
+    assert facts["nodes"] == 1
+    assert runner.elapsed_seconds == 0
+
+
+def test_node_is_not_ready_while_etcd_is_running(runner: TalosRunner) -> None:
+    runner.cp1.lose_data()
+    runner.cp1.serve()
+
+    with raises_exactly(MemberTimeout, "etcd is Running"):
+        runner.execute(talos_steps.await_ready, AWAIT_READY)
+
+
+def test_node_is_not_ready_if_etcd_failed_and_left_data(runner: TalosRunner) -> None:
+    runner.cp1.lose_data()
+    runner.cp1.serve()
+    runner.cp1.stop_etcd("Failed", "crashed")
+
+    with raises_exactly(MemberTimeout, "/var/lib/etcd is not empty"):
+        runner.execute(talos_steps.await_ready, AWAIT_READY)
+
+
+def test_node_is_not_ready_while_it_is_resetting(runner: TalosRunner) -> None:
+    runner.cp1.lose_data()
+    runner.cp1.publish(talos.MACHINE_STATUS, "machine", {"stage": "resetting"})
+
+    with raises_exactly(MemberTimeout, "the node is in stage resetting"):
+        runner.execute(talos_steps.await_ready, AWAIT_READY)
+
+
+def test_node_is_not_ready_until_its_clock_is_synchronized(runner: TalosRunner) -> None:
+    """Talos would reject the bootstrap."""
+    runner.cp1.lose_data()
+    runner.cp1.publish(talos.TIME_STATUS, "node", {"synced": False})
+
+    with raises_exactly(MemberTimeout, "clock is not synchronized"):
+        runner.execute(talos_steps.await_ready, AWAIT_READY)
+
+
+# Bootstrapping
+
+
+@pytest.fixture
+def bootstrap_step(runner: TalosRunner) -> steps.TalosBootstrap:
+    """The plan's bootstrap step, after all nodes were wiped and the database was built."""
+    [step] = [step for step in runner.plan.steps if isinstance(step, steps.TalosBootstrap)]
+    for node in runner.nodes:
+        node.lose_data()
+    runner.cp1.status = replace(runner.cp1.status, member_id=0x5D8C4FC53E3A81C7)
+    with runner.execution() as execution:
+        database = execution.workspace.path("built", step.member) / MEMBER_DATABASE_PATH
+    database.parent.mkdir(parents=True)
+    database.write_bytes(b"a database")
+    return step
+
+
+def test_bootstrap_restores_an_empty_node(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert facts["member_id"] == "5d8c4fc53e3a81c7"
+    assert facts["uploads"] == 1
+    assert facts["wiped_again"] == 0
+
+
+def test_bootstrap_skips_a_node_that_an_earlier_run_restored(
+    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
+) -> None:
+    runner.cp1.serve()
+
+    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert facts["uploads"] == 0
+    assert facts["wiped_again"] == 0
+
+
+@pytest.mark.parametrize("call", ["EtcdRecover", "Bootstrap"])
+def test_bootstrap_waits_until_talos_is_ready(
+    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap, call: str
+) -> None:
+    reject_calls(runner.cp1, call, reason="not-ready")
+    runner.call_later(10, runner.cp1.failures.clear)
+
+    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert facts["uploads"] == 1
+    assert runner.elapsed_seconds == 10
+
+
+def test_bootstrap_fails_if_talos_never_becomes_ready(
+    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
+) -> None:
+    reject_calls(runner.cp1, "Bootstrap", reason="not-ready")
+
+    with raises_exactly(EtcdError) as raised:
+        runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert raised.value.context["reason"] == "not-ready"
+    assert runner.elapsed_seconds == 120
+
+
+@pytest.mark.parametrize("call", ["EtcdRecover", "Bootstrap"])
+def test_bootstrap_uploads_again_after_a_lost_connection(
+    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap, call: str
+) -> None:
+    runner.cp1.fail(call, MemberUnreachable("no route"))
+    runner.call_later(10, runner.cp1.failures.clear)
+
+    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert facts["uploads"] == 3
+
+
+def test_bootstrap_fails_if_every_upload_fails(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+    runner.cp1.fail("EtcdRecover", MemberUnreachable("no route"))
+
+    with raises_exactly(MemberUnreachable):
+        runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert runner.elapsed_seconds == 15
+
+
+def test_bootstrap_retries_until_the_data_directory_is_empty(
+    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
+) -> None:
+    reject_calls(runner.cp1, "Bootstrap", reason="already-exists")
+    runner.call_later(10, runner.cp1.failures.clear)
+
+    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert facts["uploads"] == 3
+
+
+def test_bootstrap_uploads_again_after_a_reboot(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+    runner.cp1.reboots_before_restoring = 1
+
+    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert facts["uploads"] == 2
+
+
+def test_bootstrap_fails_if_the_node_keeps_rebooting(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+    runner.cp1.reboots_before_restoring = 4
+
+    with raises_exactly(NodeFault, "etcd is still not running after"):
+        runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+
+def test_bootstrap_reports_the_restore_error_from_talos(
+    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
+) -> None:
+    runner.cp1.restore_fails_with = "no space"
+
+    with raises_exactly(NodeFault, "no space") as raised:
+        runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert raised.value.context["service_state"] == "Failed"
+
+
+def test_bootstrap_wipes_the_leftovers_of_a_failed_restore(
+    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
+) -> None:
+    runner.cp1.serve()
+    runner.cp1.stop_etcd("Failed", "error recovering from the snapshot")
+
+    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert facts["uploads"] == 1
+    assert facts["wiped_again"] == 1
+
+
+def test_bootstrap_cannot_wipe_leftovers_in_a_container(
+    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
+) -> None:
+    runner.cp1.serve()
+    runner.cp1.stop_etcd("Failed", "error recovering from the snapshot")
+    runner.cp1.mode = "container"
+
+    with raises_exactly(NodeFault, "leftover data") as raised:
+        runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+    assert REPLACE_CONTAINER in raised.value.next_step
+
+
+def test_bootstrap_fails_if_another_node_has_data(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+    runner.cp3.serve()
+
+    with raises_exactly(NodeFault, "this node still has etcd data"):
+        runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+
+def test_bootstrap_rejects_an_unexpected_member_id(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+    runner.cp1.status = replace(runner.cp1.status, member_id=7)
+
+    with raises_exactly(VerificationFailed, "is running member 7"):
+        runner.execute(talos_steps.bootstrap, bootstrap_step)
+
+
+# Waiting for a learner to be promoted
+
+
+class FakePromotionApi:
+    """Direct access to etcd. Raises each of `errors` once, and then promotes cp2."""
+
+    endpoints = (f"https://{CP2_ADDRESS}:2379", f"https://{CP1_ADDRESS}:2379")
+
+    def __init__(self, runner: TalosRunner, *errors: EtcdError) -> None:
+        self.attempts = 0
+        self._runner = runner
+        self._errors = list(errors)
+
+    def connect_admin(self, endpoint: str) -> FakePromotionApi:
+        assert endpoint == f"https://{CP1_ADDRESS}:2379", "the request must go to the serving node"
         return self
 
     def promote(self, member_id: int, *, deadline: float) -> None:
         assert member_id == 0xA1
-        self._world.promotions += 1
-        if self._refusals:
-            raise self._refusals.pop()
-        self._world.learner("cp2", is_learner=False)
+        self.attempts += 1
+        if self._errors:
+            raise self._errors.pop()
+        self._runner.set_learner(self._runner.cp2, is_learner=False)
 
     def close(self) -> None: ...
 
 
-class TalosWorld(FakeEnvironment):
-    """The nodes cp1 to cp3, with members a0 to a2. Steps are carried out as of `plan`, which restores on cp1."""
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, keys=50)
-        self.fleet = FakeFleet.healthy(3)
-        self.nodes = self.cp1, self.cp2, self.cp3 = [self.fleet.open(host) for host in (ONE, TWO, THREE)]
-        self.plan = stored("talos-rebuild")
-        self.etcd: Any = None
-        self.promotions = 0
-        self.look_every = 5.0
-        self._due: list[tuple[float, str]] = []
-
-    @cached_property
-    def recovery(self) -> RecoveryPorts:
-        for node in self.nodes:
-            if talos.DATABASE_FILE in node.files:
-                node.files[talos.DATABASE_FILE] = [self.database.to_bytes()]
-        return RecoveryPorts(
-            tools=replace(self.ports, files=AtomicFileSink()),
-            etcd=self.etcd,
-            talos=self.fleet,
-            pause=self._pause,
-            journal=DirectoryJournal(self.directory / "state"),
-            workspaces=LocalWorkDirectories(self.directory / "state"),
-            without_store=True,
-            limits=RecoveryLimits(poll_interval_seconds=self.look_every, reboot_deadline=60.0),
-        )
-
-    def after(self, seconds: float, order: str) -> None:
-        self._due.append((self.clock.monotonic() + seconds, order))
-
-    def _pause(self, seconds: float) -> None:
-        self.clock.advance(seconds)
-        for due in [each for each in self._due if each[0] <= self.clock.monotonic()]:
-            self._due.remove(due)
-            bend(self, due[1])
-
-    def status(self, name: str, **fields: Any) -> None:
-        node: FakeNode = getattr(self, name)
-        node.status = node.status and replace(node.status, **fields)
-
-    def learner(self, name: str, *, is_learner: bool = True) -> None:
-        """Talos' own look at its health lags behind a promotion."""
-        self.status(name, is_learner=is_learner)
-        own = getattr(self, name)
-        own.reports = (talos.ServiceReport("etcd", "Running", False),)
-        for node in self.nodes:
-            node.members = tuple(
-                replace(m, is_learner=is_learner) if m.id == own.status.member_id else m for m in node.members
-            )
-
-    def beside_etcd(self, *refusals: str) -> None:
-        known = {"behind": EtcdError("not in sync", context={"reason": "not-ready"}), "closed": MemberUnreachable("no")}
-        self.etcd = Promoter(self, [known[each] for each in refusals])
-
-    def refuse(self, name: str, call: str, reason: str = "refused", detail: str = "etcdserver: no leader") -> None:
-        node: FakeNode = getattr(self, name)
-        node.fail(
-            call, MemberUnreachable("no route") if reason == "unreachable" else node.refusal(call, reason, detail)
-        )
-
-    def publish(self, name: str, kind: str, resource_id: str, **spec: object) -> None:
-        getattr(self, name).publish(getattr(talos, kind), resource_id, spec)
-
-    def alarm(self, *kinds: str) -> None:
-        self.cp1.alarms = tuple(Alarm(0xA0, kind) for kind in kinds)
-
-    def be_of_type(self, machine_type: str) -> None:
-        self.cp1.publish(talos.MACHINE_TYPE, "machine-type", machine_type)
-
-    def fill_disk(self) -> None:
-        self.cp1.var = talos.MountUsage("/var", 50 << 30, 1024)
-
-    def plan_too(self, *, wipe: bool = False, reboot: bool = False) -> None:
-        later = [*([WIPE] if wipe else []), *([steps.TalosReboot(node=ONE, **STEP)] if reboot else [])]
-        self.plan = self.plan.model_copy(update={"steps": tuple(later)})
-
-    @contextmanager
-    def work(self) -> Iterator[RecoveryExecution]:
-        ports = self.recovery
-        with ports.workspaces.acquire(self.plan.recovery_id) as place:
-            yield RecoveryExecution(
-                self.plan, ports, place, JournalRecorder(self.plan, ports.journal, ports.context, by=ALICE)
-            )
-
-    def tells(self, act: Callable[[Any, RecoveryExecution], StepFacts], step: object, expected: Told) -> Told:
-        """Carry out a step, and return what it tells under the expected keys; of a sentence, the part that is there."""
-        with self.work() as work:
-            begun = self.clock.monotonic()
-            try:
-                told: Told = dict(act(step, work))
-            except EtcdDrError as error:
-                told = {**error.context, "error": type(error), "message": error.message, "next_step": error.next_step}
-        told |= {"seconds": self.clock.monotonic() - begun, "promotions": self.promotions}
-        assert ("error" in told) == ("error" in expected), told
-        holds = {key: part for key, part in expected.items() if key in SENTENCES and str(part) in str(told[key])}
-        return {key: told[key] for key in expected} | holds
-
-    def run(self, name: str) -> RecoveryOutcome:
-        self.plan = stored(name)
-        return run_plan(self.plan, self.recovery, by=ALICE, read_facts=lambda: self.plan.facts)
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> TalosWorld:
-    return TalosWorld(tmp_path)
-
-
-def fault(message: str, **more: object) -> Told:
-    return {"error": NodeFault, "message": message, **more}
-
-
-def late(message: str, **more: object) -> Told:
-    return {"error": MemberTimeout, "message": message, **more}
-
-
-WIPE = steps.TalosWipe(node=ONE, labels=("EPHEMERAL",), **STEP)
-PREFLIGHTS: dict[str, tuple[str, Told]] = {
-    "a container that needs neither wipe nor reboot": ("cp1.mode=container", {f"boot_id of {ONE}": "0a1b2c3d"}),
-    "a container is not wiped": (
-        "cp1.mode=container; plan_too wipe=True",
-        fault("container", next_step="--disaster-copy"),
-    ),
-    "nor rebooted": (
-        "cp1.mode=container; plan_too reboot=True",
-        fault("container", next_step="docker restart talos-1"),
-    ),
-    "init would ignore the snapshot": ("be_of_type init", fault("has machine type init")),
-    "a full disk has room once it is wiped": ("fill_disk; plan_too wipe=True", {f"boot_id of {ONE}": "0a1b2c3d"}),
-    "and none where it is not": ("fill_disk", fault("on /var: the recovery requires", free_bytes=1024)),
-}
-
-
-@rows("orders, told", PREFLIGHTS)
-def test_preflight_refuses_what_cannot_work(world: TalosWorld, orders: str, told: Told) -> None:
-    """The plan may be of an earlier release. No member list is waited for: a survivor without quorum tells none."""
-    source = SourceChoice(kind="snapshot", name="S", revision=1, plain_size_bytes=1 << 30)
-    world.plan = world.plan.model_copy(update={"steps": (), "source": source})
-    step = steps.TalosPreflight(nodes=(ONE,), target=ONE, **STEP)
-
-    assert bend(world, orders).tells(talos_steps.preflight, step, told) == told
-    assert not {"Reset", "Reboot", "EtcdMemberList"} & set(world.cp1.asked)
-
-
-WIPES: dict[str, tuple[str, int, Told]] = {
-    "another boot id confirms it": ("", 1, {"was_reset": True, "boot_id": "0a1b2c3e"}),
-    "an empty node is let be": ("cp1.lose_data", 0, {"boot_id": "0a1b2c3e"}),
-    "an answer may be lost": ("refuse cp1 Reset unreachable; after 10 cp1.lose_data", 1, {"seconds": 10}),
-    "a node that does not reboot": ("refuse cp1 Reset unreachable", 1, late("the node has not rebooted", seconds=60)),
-    "data on another partition": ("cp1.data_partition=ETCD", 1, late("etcd is Running")),
-}
-
-
-@rows("orders, resets, told", WIPES)
-def test_wipe(world: TalosWorld, orders: str, resets: int, told: Told) -> None:
-    assert bend(world, orders).tells(talos_steps.wipe, WIPE, told) == told
-    assert world.cp1.asked.count("Reset") == resets
-
-
-READINESS: dict[str, tuple[str, Told]] = {
-    "it waits for a cluster": ("", {"nodes": 1, "seconds": 0}),
-    "it serves": ("cp1.serve", late("etcd is Running")),
-    "it has failed with data": ("cp1.serve; cp1.stop_etcd Failed no", late("/var/lib/etcd is not empty")),
-    "it is not settled": ("publish cp1 MACHINE_STATUS machine stage=resetting", late("the node is in stage resetting")),
-    "Talos would refuse the bootstrap": (
-        "publish cp1 TIME_STATUS node synced=False",
-        late("clock is not synchronized"),
-    ),
-}
-
-
-@rows("orders, told", READINESS)
-def test_empty_node_is_waited_for(world: TalosWorld, orders: str, told: Told) -> None:
-    step = steps.TalosAwaitReady(nodes=(ONE,), deadline_seconds=10, **STEP)
-
-    assert bend(world, f"cp1.lose_data; {orders}").tells(talos_steps.await_ready, step, told) == told
-
-
-MENDED = "after 10 cp1.failures.clear"
-REMAINS = "cp1.serve; cp1.stop_etcd Failed 'error recovering from the snapshot'"
-BOOTSTRAPS: dict[str, tuple[str, Told]] = {
-    "all is empty": ("", {"member_id": "5d8c4fc53e3a81c7", "uploads": 1, "wiped_again": 0}),
-    "it was restored by an earlier run": ("cp1.serve", {"uploads": 0, "wiped_again": 0}),
-    "it is not ready for the upload yet": (
-        f"refuse cp1 EtcdRecover not-ready; {MENDED}",
-        {"uploads": 1, "seconds": 10},
-    ),
-    "nor for the bootstrap": (f"refuse cp1 Bootstrap not-ready; {MENDED}", {"uploads": 1, "seconds": 10}),
-    "it never is": ("refuse cp1 Bootstrap not-ready", {"error": EtcdError, "reason": "not-ready", "seconds": 120}),
-    "an upload breaks twice": (f"refuse cp1 EtcdRecover unreachable; {MENDED}", {"uploads": 3}),
-    "and for ever": ("refuse cp1 EtcdRecover unreachable", {"error": MemberUnreachable, "seconds": 15}),
-    "the bootstrap is not answered": (f"refuse cp1 Bootstrap unreachable; {MENDED}", {"uploads": 3}),
-    "a directory that is not empty yet": (f"refuse cp1 Bootstrap already-exists; {MENDED}", {"uploads": 3}),
-    "a reboot makes it forget": ("cp1.reboots_before_restoring=1", {"uploads": 2}),
-    "again and again": ("cp1.reboots_before_restoring=4", fault("etcd is still not running after")),
-    "the restore fails in Talos' words": (
-        "cp1.restore_fails_with='no space'",
-        fault("no space", service_state="Failed"),
-    ),
-    "its remains are wiped": (REMAINS, {"uploads": 1, "wiped_again": 1}),
-    "but not in a container": (f"{REMAINS}; cp1.mode=container", fault("leftover data", next_step=REPLACE_CONTAINER)),
-    "another node has data": ("cp3.serve", fault("this node still has etcd data")),
-    "another member serves": (
-        "status cp1 member_id=7",
-        {"error": VerificationFailed, "message": "is running member 7"},
-    ),
-}
-
-
-@rows("orders, told", BOOTSTRAPS)
-def test_bootstrap(world: TalosWorld, orders: str, told: Told) -> None:
-    [step] = [step for step in world.plan.steps if isinstance(step, steps.TalosBootstrap)]
-    bend(world, f"cp1.lose_data; cp2.lose_data; cp3.lose_data; status cp1 member_id=0x5D8C4FC53E3A81C7; {orders}")
-    with world.work() as work:
-        built = work.workspace.path("built", step.member) / MEMBER_DATABASE_PATH
-    built.parent.mkdir(parents=True)
-    built.write_bytes(b"a database")
-
-    assert world.tells(talos_steps.bootstrap, step, told) == told
-
-
-ALL = "talos-1 a0, talos-2 a1, talos-3 a2"
-RESET = f"-n {TWO} reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL,ETCD"
-STUCK = fault("is still a learner", reason="learner-stuck", member_id="a1")
-JOINS: dict[str, tuple[str, Told]] = {
-    "a slow promotion": ("after 180 'learner cp2 is_learner=False'", {"seconds": 180, "listed": ALL, "members": ALL}),
-    "it votes before Talos has looked again": ("learner cp2 is_learner=False", {"seconds": 0}),
-    "a learner that is not waited for": ("learner cp2 is_learner=False; learner cp3", {"voters": 2}),
-    "etcd promotes it once it has caught up": ("beside_etcd behind", {"promotions": 2, "seconds": 120}),
-    "but none that does not run": ("beside_etcd; cp2.stop_etcd Preparing now", STUCK | {"promotions": 0}),
-    "a closed port of etcd is tried once": ("beside_etcd closed", STUCK | {"promotions": 1}),
-    "Talos gives up after ten minutes": ("", STUCK | {"next_step": "remove-member a1", "seconds": 660}),
-    "then all its partitions are to be wiped": (
-        "publish cp2 VOLUME_STATUSES ETCD type=partition",
-        STUCK | {"next_step": RESET},
-    ),
-    "but not a container": (
-        "cp2.mode=container",
-        STUCK | {"next_step": f"a1\nThen {REPLACE_CONTAINER}.\nFinally, resume"},
-    ),
-    "a node that gave up is told at once": ("cp2.stop_etcd Failed 'no cluster'", fault("no cluster", seconds=0)),
-}
-
-
-@rows("orders, told", JOINS)
-def test_learner_is_followed(world: TalosWorld, orders: str, told: Told) -> None:
-    """135 s were seen (siderolabs/talos#14097). Talos does not try again, even after a reboot (talos#13710)."""
-    step = steps.TalosAwaitMembers(via=ONE, nodes=(TWO,), may_be_absent=("a2",), deadline_seconds=3600, **STEP)
-
-    assert bend(world, f"look_every=60; learner cp2; {orders}").tells(await_members, step, told) == told
-
-
-NO_LEADER = "refuse cp1 EtcdMemberList; refuse cp2 EtcdMemberList"
-REMOVALS: dict[str, tuple[str, Told]] = {
-    "through the first node that answers": ("cp1.is_off=True", {"was_there": True, "was_listed": True}),
-    "it is gone already": ("cp1.remove_member 0xA2 deadline=1", {"was_there": False, "was_listed": False}),
-    "an election cuts the answer off": ("cp1.cut_off.add EtcdRemoveMemberByID", {"was_there": True}),
-    "no list without a leader": (f"{NO_LEADER}; {MENDED}", {"was_there": True, "seconds": 10}),
-    "the wait has an end": (NO_LEADER, late("no leader")),
-}
-
-
-@rows("orders, told", REMOVALS)
-def test_member_is_removed_once(world: TalosWorld, orders: str, told: Told) -> None:
-    step = steps.RemoveMember(kind="talos-remove-member", member="talos-3", member_id="a2", via=(ONE, TWO), **STEP)
-
-    assert bend(world, orders).tells(member_steps.remove_member, step, told) == told
-    left = [[member.id for member in node.members] for node in world.nodes if "EtcdRemoveMemberByID" in node.asked]
-    assert left == ([] if "error" in told else [[0xA0, 0xA1]])
-
-
-DISARMINGS: dict[str, tuple[str, Told]] = {
-    "an election cuts the list off": ("cp1.cut_off.add EtcdAlarmList", {"disarmed": "NOSPACE:a0"}),
-    "or the answer": ("cp1.cut_off.add EtcdAlarmDisarm", {"disarmed": "NOSPACE:a0"}),
-    "the wait has an end": ("refuse cp1 EtcdAlarmList", late("no leader")),
-    "another one would go too": ("alarm NOSPACE CORRUPT", {"error": VerificationFailed, "message": "CORRUPT"}),
-}
-
-
-@rows("orders, told", DISARMINGS)
-def test_alarm_is_taken_back(world: TalosWorld, orders: str, told: Told) -> None:
-    step = steps.DisarmAlarms(kind="talos-disarm", kinds=("NOSPACE",), via=(ONE,), **STEP)
-
-    assert bend(world, f"alarm NOSPACE; {orders}").tells(member_steps.disarm_alarms, step, told) == told
-    assert bool(world.cp1.alarms) is ("error" in told)
-
-
-@pytest.mark.parametrize(("size_gb", "told"), [(1, {"skipped": "within its quota"}), (2, {"after_bytes": 1 << 20})])
-def test_database_that_the_log_made_nearly_full_is_defragmented(world: TalosWorld, size_gb: int, told: Told) -> None:
-    """No alarm tells it: the first write would raise that."""
-    world.plan = world.plan.model_copy(update={"source": SourceChoice(kind="snapshot", name="S", revision=1)})
-    world.status("cp1", db_size_bytes=size_gb << 30, db_in_use_bytes=1 << 20)
-    step = steps.DefragmentMember(kind="talos-defragment", node=ONE, member="cp1", **STEP)
-
-    assert world.tells(member_steps.defragment_member, step, told) == told
-
-
-def test_copy_of_a_node_has_all_but_the_room_for_the_next_log(world: TalosWorld) -> None:
-    """etcd allots it ahead, and no entry is in it; what else ends so is copied."""
-    wal, names = f"{talos.DATA_DIRECTORY}/member/wal", ("0.tmp", "0-0.wal", "broken.tmp")
-    world.cp1.directories[wal] = tuple(talos.FileEntry(name, 64, is_directory=False) for name in names)
-    world.cp1.files |= {f"{wal}/{name}": [bytes(64)] for name in names}
-
-    with world.work() as work:
-        facts = talos_steps.copy_data(steps.TalosCopyData(node=ONE, **STEP), work)
-        copied = work.workspace.names(work.workspace.path("copies", ONE, "wal"))
-
-    assert (facts["files"], sorted(copied)) == (3, ["0-0.wal", "broken.tmp"])
-
-
-def test_stored_start_reboots_the_nodes_whose_etcd_is_down(world: TalosWorld) -> None:
-    outcome = bend(world, "cp1.stop_etcd Failed no; cp2.stop_etcd Failed no").run("talos-start")
-
-    assert outcome.state is RecoveryState.FINISHED
-    assert [node.asked.count("Reboot") for node in world.nodes] == [1, 1, 0]
-
-
-def test_stored_repair_is_carried_out_beside_a_learner_elsewhere(world: TalosWorld) -> None:
-    """One that nobody promotes is a matter of its own; the members that the plan names all vote."""
-    world.cp2.alarms = (Alarm(0xA0, "NOSPACE"),)  # of the node that the plan asks first
-    for node in world.nodes:
-        node.members += (Member(0xB0, "talos-9", ("https://10.0.0.9:2380",), (), is_learner=True),)
-
-    outcome = world.run("talos-repair")
-
-    assert outcome.state is RecoveryState.FINISHED
-    assert [node.asked.count("EtcdDefragment") for node in world.nodes] == [1, 1, 1]
-    assert world.cp2.alarms == ()
-
-
-@pytest.mark.parametrize("end", [RecoveryState.FINISHED, RecoveryState.ABORTED])
-def test_stored_repair_is_gone_on_with_or_ended_where_it_stopped(world: TalosWorld, end: RecoveryState) -> None:
-    """Its journal names the steps by their ids, and its status can be read meanwhile."""
-    with pytest.raises(StepFailed):
-        bend(world, "refuse cp1 EtcdDefragment unreachable").run("talos-repair")
-    plan, ports = world.plan, world.recovery
-    assert read_recovery(plan.recovery_id, ports.journal, archive=None).state is RecoveryState.UNDER_WAY
-
-    if end is RecoveryState.ABORTED:
-        assert abort_recovery(plan.recovery_id, ports, by=ALICE).state is end
-    else:
-        world.cp1.failures.clear()
-        outcome = resume_recovery(plan.recovery_id, ports, by=ALICE, read_facts=lambda: plan.facts)
-        assert (outcome.state, outcome.report and outcome.report.verification["members"]) == (end, 3)
-
-
-def test_nodes_whose_lists_differ_are_two_clusters(world: TalosWorld) -> None:
-    world.cp1.members = world.cp1.members[:1]
-
-    with pytest.raises(StepFailed, match="the member lists differ") as caught:
-        world.run("talos-repair")
-
-    assert "Do not wipe any node" in caught.value.next_step
-
-
-def test_etcd_beside_talos_is_asked_on_the_nodes_that_serve(world: TalosWorld) -> None:
-    """A member that is left for the next plan has an endpoint in the configuration, too."""
-    cluster = FakeCluster(*(FakeMember(f"m{n}", 0x10 + n, f"https://10.0.0.{n}:2379") for n in range(1, 5)))
-    cluster.members[3].stop()
-    world.etcd = FakeAdminConnector(cluster)
-
-    report = world.run("talos-repair").report
-
-    assert report is not None
-    assert (report.verification["not_compared"], report.verification["members"]) == ("", 3)
-
-
-def test_nodes_that_join_are_shown_while_they_are_waited_for() -> None:
-    """It takes minutes for each, and a silent screen looks like a program that hangs."""
-    plan, out = stored("talos-start"), io.StringIO()
-    [waits] = [step for step in plan.steps if step.kind == "talos-await-members"]
-    begun = JournalEntry(
-        number=1, recovery_id=plan.recovery_id, at=plan.made_at, kind=EntryKind.INTENT, step=waits.id, by=ALICE
+def wait_for_cp2(runner: TalosRunner) -> StepFacts:
+    runner.poll_interval_seconds = 60
+    step = steps.TalosAwaitMembers(
+        via=CP1_ADDRESS, nodes=(CP2_ADDRESS,), may_be_absent=("a2",), deadline_seconds=3600, **STEP_FIELDS
     )
+    return runner.execute(await_members, step)
 
-    RecoveryProgressPrinter(Screen(out), plan).show(begun)
 
-    assert "wait until 10.0.0.1, 10.0.0.2 joined ..." in out.getvalue()
+def wait_expecting_stuck_learner(runner: TalosRunner) -> EtcdDrError:
+    with raises_exactly(NodeFault, "is still a learner") as raised:
+        wait_for_cp2(runner)
+    assert raised.value.context["reason"] == "learner-stuck"
+    assert raised.value.context["member_id"] == "a1"
+    return raised.value
+
+
+def test_waits_for_a_slow_promotion(runner: TalosRunner) -> None:
+    """A promotion took 135 seconds in siderolabs/talos#14097."""
+    runner.set_learner(runner.cp2, is_learner=True)
+    runner.call_later(180, lambda: runner.set_learner(runner.cp2, is_learner=False))
+
+    facts = wait_for_cp2(runner)
+
+    assert runner.elapsed_seconds == 180
+    assert facts["listed"] == "talos-1 a0, talos-2 a1, talos-3 a2"
+    assert facts["members"] == facts["listed"]
+
+
+def test_does_not_wait_for_the_talos_health_check_after_a_promotion(runner: TalosRunner) -> None:
+    runner.set_learner(runner.cp2, is_learner=False)
+
+    wait_for_cp2(runner)
+
+    assert runner.elapsed_seconds == 0
+
+
+def test_does_not_wait_for_an_unrelated_learner(runner: TalosRunner) -> None:
+    runner.set_learner(runner.cp2, is_learner=False)
+    runner.set_learner(runner.cp3, is_learner=True)
+
+    facts = wait_for_cp2(runner)
+
+    assert facts["voters"] == 2
+
+
+def test_promotes_the_learner_directly_after_it_catches_up(runner: TalosRunner) -> None:
+    runner.set_learner(runner.cp2, is_learner=True)
+    runner.etcd = FakePromotionApi(runner, EtcdError("not in sync", context={"reason": "not-ready"}))
+
+    wait_for_cp2(runner)
+
+    assert runner.etcd.attempts == 2
+    assert runner.elapsed_seconds == 120
+
+
+def test_does_not_promote_a_learner_that_is_not_running(runner: TalosRunner) -> None:
+    runner.set_learner(runner.cp2, is_learner=True)
+    runner.etcd = FakePromotionApi(runner)
+    runner.cp2.stop_etcd("Preparing", "starting")
+
+    wait_expecting_stuck_learner(runner)
+
+    assert runner.etcd.attempts == 0
+
+
+def test_tries_an_unreachable_etcd_port_only_once(runner: TalosRunner) -> None:
+    runner.set_learner(runner.cp2, is_learner=True)
+    runner.etcd = FakePromotionApi(runner, MemberUnreachable("no route"))
+
+    wait_expecting_stuck_learner(runner)
+
+    assert runner.etcd.attempts == 1
+
+
+def test_reports_a_stuck_learner_after_talos_gives_up(runner: TalosRunner) -> None:
+    """Talos gives up after ten minutes and does not try again, even after a reboot (siderolabs/talos#13710)."""
+    runner.set_learner(runner.cp2, is_learner=True)
+
+    error = wait_expecting_stuck_learner(runner)
+
+    assert "remove-member a1" in error.next_step
+    assert runner.elapsed_seconds == 660
+
+
+def test_hint_for_a_stuck_learner_wipes_the_etcd_partition_too(runner: TalosRunner) -> None:
+    runner.set_learner(runner.cp2, is_learner=True)
+    runner.cp2.publish(talos.VOLUME_STATUSES, "ETCD", {"type": "partition"})
+
+    error = wait_expecting_stuck_learner(runner)
+
+    assert f"-n {CP2_ADDRESS} reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL,ETCD" in error.next_step
+
+
+def test_hint_for_a_stuck_learner_in_a_container_replaces_the_container(runner: TalosRunner) -> None:
+    runner.set_learner(runner.cp2, is_learner=True)
+    runner.cp2.mode = "container"
+
+    error = wait_expecting_stuck_learner(runner)
+
+    assert f"a1\nThen {REPLACE_CONTAINER}.\nFinally, resume" in error.next_step
+
+
+def test_reports_a_failed_join_immediately(runner: TalosRunner) -> None:
+    runner.set_learner(runner.cp2, is_learner=True)
+    runner.cp2.stop_etcd("Failed", "no cluster")
+
+    with raises_exactly(NodeFault, "no cluster"):
+        wait_for_cp2(runner)
+
+    assert runner.elapsed_seconds == 0
+
+
+# Removing a member
+
+REMOVE_CP3 = steps.RemoveMember(
+    kind="talos-remove-member", member="talos-3", member_id="a2", via=(CP1_ADDRESS, CP2_ADDRESS), **STEP_FIELDS
+)
+
+
+def assert_cp3_removed_through_one_node(runner: TalosRunner) -> None:
+    [node] = [node for node in runner.nodes if "EtcdRemoveMemberByID" in node.asked]
+    assert [member.id for member in node.members] == [0xA0, 0xA1]
+
+
+def test_removal_uses_the_first_reachable_node(runner: TalosRunner) -> None:
+    runner.cp1.is_off = True
+
+    facts = runner.execute(member_steps.remove_member, REMOVE_CP3)
+
+    assert facts["was_there"] is True
+    assert facts["was_listed"] is True
+    assert_cp3_removed_through_one_node(runner)
+
+
+def test_removal_skips_a_member_that_is_already_removed(runner: TalosRunner) -> None:
+    runner.cp1.remove_member(0xA2, deadline=1)
+
+    facts = runner.execute(member_steps.remove_member, REMOVE_CP3)
+
+    assert facts["was_there"] is False
+    assert facts["was_listed"] is False
+    assert_cp3_removed_through_one_node(runner)
+
+
+def test_removal_succeeds_if_an_election_interrupts_the_response(runner: TalosRunner) -> None:
+    runner.cp1.cut_off.add("EtcdRemoveMemberByID")
+
+    facts = runner.execute(member_steps.remove_member, REMOVE_CP3)
+
+    assert facts["was_there"] is True
+    assert_cp3_removed_through_one_node(runner)
+
+
+def test_removal_waits_for_a_leader(runner: TalosRunner) -> None:
+    reject_calls(runner.cp1, "EtcdMemberList")
+    reject_calls(runner.cp2, "EtcdMemberList")
+    runner.call_later(10, runner.cp1.failures.clear)
+
+    facts = runner.execute(member_steps.remove_member, REMOVE_CP3)
+
+    assert facts["was_there"] is True
+    assert runner.elapsed_seconds == 10
+    assert_cp3_removed_through_one_node(runner)
+
+
+def test_removal_times_out_without_a_leader(runner: TalosRunner) -> None:
+    reject_calls(runner.cp1, "EtcdMemberList")
+    reject_calls(runner.cp2, "EtcdMemberList")
+
+    with raises_exactly(MemberTimeout, "no leader"):
+        runner.execute(member_steps.remove_member, REMOVE_CP3)
+
+    assert not any("EtcdRemoveMemberByID" in node.asked for node in runner.nodes)
+
+
+# Alarms, defragmentation and safety copies
+
+DISARM_NOSPACE = steps.DisarmAlarms(kind="talos-disarm", kinds=("NOSPACE",), via=(CP1_ADDRESS,), **STEP_FIELDS)
+
+
+@pytest.mark.parametrize("call", ["EtcdAlarmList", "EtcdAlarmDisarm"])
+def test_disarm_succeeds_if_an_election_interrupts_a_response(runner: TalosRunner, call: str) -> None:
+    runner.cp1.alarms = (Alarm(0xA0, "NOSPACE"),)
+    runner.cp1.cut_off.add(call)
+
+    facts = runner.execute(member_steps.disarm_alarms, DISARM_NOSPACE)
+
+    assert facts["disarmed"] == "NOSPACE:a0"
+    assert not runner.cp1.alarms
+
+
+def test_disarm_times_out_without_a_leader(runner: TalosRunner) -> None:
+    runner.cp1.alarms = (Alarm(0xA0, "NOSPACE"),)
+    reject_calls(runner.cp1, "EtcdAlarmList")
+
+    with raises_exactly(MemberTimeout, "no leader"):
+        runner.execute(member_steps.disarm_alarms, DISARM_NOSPACE)
+
+    assert runner.cp1.alarms
+
+
+def test_disarm_fails_if_it_would_also_clear_another_alarm(runner: TalosRunner) -> None:
+    runner.cp1.alarms = (Alarm(0xA0, "NOSPACE"), Alarm(0xA0, "CORRUPT"))
+
+    with raises_exactly(VerificationFailed, "CORRUPT"):
+        runner.execute(member_steps.disarm_alarms, DISARM_NOSPACE)
+
+    assert runner.cp1.alarms
+
+
+def defragment_after_restore(runner: TalosRunner) -> StepFacts:
+    runner.plan = runner.plan.model_copy(update={"source": SourceChoice(kind="snapshot", name="S", revision=1)})
+    step = steps.DefragmentMember(kind="talos-defragment", node=CP1_ADDRESS, member="cp1", **STEP_FIELDS)
+    return runner.execute(member_steps.defragment_member, step)
+
+
+def test_database_within_its_quota_is_not_defragmented(runner: TalosRunner) -> None:
+    runner.cp1.status = replace(runner.cp1.status, db_size_bytes=1 << 30, db_in_use_bytes=1 << 20)
+
+    facts = defragment_after_restore(runner)
+
+    assert "within its quota" in facts["skipped"]
+
+
+def test_full_database_is_defragmented_even_without_an_alarm(runner: TalosRunner) -> None:
+    """Replaying the change log can fill the database, but etcd raises the alarm only at the first write."""
+    runner.cp1.status = replace(runner.cp1.status, db_size_bytes=2 << 30, db_in_use_bytes=1 << 20)
+
+    facts = defragment_after_restore(runner)
+
+    assert facts["after_bytes"] == 1 << 20
+
+
+def test_safety_copy_omits_only_the_preallocated_wal_file(runner: TalosRunner) -> None:
+    """etcd preallocates 0.tmp, which contains no entries. Other .tmp files are copied."""
+    wal = f"{talos.DATA_DIRECTORY}/member/wal"
+    names = ("0.tmp", "0-0.wal", "broken.tmp")
+    runner.cp1.directories[wal] = tuple(talos.FileEntry(name, 64, is_directory=False) for name in names)
+    runner.cp1.files |= {f"{wal}/{name}": [bytes(64)] for name in names}
+
+    with runner.execution() as execution:
+        facts = talos_steps.copy_data(steps.TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS), execution)
+        copied = execution.workspace.names(execution.workspace.path("copies", CP1_ADDRESS, "wal"))
+
+    assert facts["files"] == 3
+    assert sorted(copied) == ["0-0.wal", "broken.tmp"]

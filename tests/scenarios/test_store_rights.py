@@ -13,12 +13,15 @@ from fakes.object_store import FakeObjectStore
 
 PAGE = Path(__file__).parents[2] / "docs/reference/permissions.md"
 
-_READ, _PUT, _DELETE, _ABORT = "s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"
-RIGHTS = {
+_READ = "s3:GetObject"
+_PUT = "s3:PutObject"
+_DELETE = "s3:DeleteObject"
+_ABORT = "s3:AbortMultipartUpload"
+PERMISSIONS_BY_CALL = {
     "advice": (),
     "guarantees": (_PUT, _DELETE),  # the probe object
     "put": (_PUT,),
-    "begin_upload": (_PUT, _ABORT),  # whatever fails is aborted
+    "begin_upload": (_PUT, _ABORT),  # Failed uploads are aborted.
     "commit": (_PUT,),
     "abort": (_ABORT,),
     "get": (_READ,),
@@ -30,53 +33,48 @@ RIGHTS = {
     "unfinished_uploads": ("s3:ListBucketMultipartUploads",),
     "abort_unfinished": (_ABORT,),
 }
-"""What each call of the port needs of S3 (adapters/stores/s3)."""
+"""The S3 permissions that each store operation requires (see adapters/stores/s3)."""
 
 
-def needed(store: FakeObjectStore) -> set[str]:
-    return {right for call, _ in store.calls for right in RIGHTS[call]}
+def used_permissions(store: FakeObjectStore) -> set[str]:
+    return {permission for call, _ in store.calls for permission in PERMISSIONS_BY_CALL[call]}
 
 
-def documented(row: str) -> set[str]:
-    """Return the rights in a row of the table, by the beginning of the row."""
-    [found] = [line for line in PAGE.read_text().splitlines() if line.startswith(f"| {row}")]
-    return set(re.findall(r"s3:\w+", found))
+def documented_permissions(task: str) -> set[str]:
+    [row] = [line for line in PAGE.read_text().splitlines() if line.startswith(f"| {task}")]
+    return set(re.findall(r"s3:\w+", row))
 
 
-def test_recovery_needs_the_documented_rights_in_its_own_folder(tmp_path: Path) -> None:
-    """Lock, journal, marker and first snapshot are written: keys that only read would stop it on the night itself."""
-    world = RecoveryHarness(tmp_path)
-    plan = world.restore_plan()
-    world.store.calls.clear()
+def test_recovery_uses_the_documented_permissions_and_writes_only_to_its_prefix(recovery: RecoveryHarness) -> None:
+    """A recovery writes the lock, the journal, the marker and a snapshot, so read-only credentials are not enough."""
+    plan = recovery.restore_plan()
+    recovery.store.calls.clear()
 
-    world.run(plan)
+    recovery.run(plan)
 
-    assert needed(world.store) == documented("Recover a cluster")
-    written = [key for call, key in world.store.calls if call in ("put", "begin_upload", "commit", "delete")]
-    assert {key.startswith(world.layout.root) for key in written} == {True}
-
-
-def test_verifying_needs_the_documented_rights(tmp_path: Path) -> None:
-    """And not one to write, where nothing is to be recorded."""
-    world = FakeEnvironment(tmp_path)
-    taken = world.take().snapshot
-    world.store.calls.clear()
-
-    _ = world.catalog
-    world.verify(taken, record=False)
-
-    assert needed(world.store) == documented("Inspect or verify snapshots")
+    assert used_permissions(recovery.store) == documented_permissions("Recover a cluster")
+    written = [key for call, key in recovery.store.calls if call in ("put", "begin_upload", "commit", "delete")]
+    assert {key.startswith(recovery.layout.root) for key in written} == {True}
 
 
-def test_taking_snapshots_needs_the_published_policy(tmp_path: Path) -> None:
-    """With the sweep of what was interrupted. Whether the bucket has Object Lock is asked where that is allowed."""
-    world = FakeEnvironment(tmp_path)
+def test_verification_uses_the_documented_permissions(env: FakeEnvironment) -> None:
+    """No write permission is required if the result is not recorded."""
+    snapshot = env.take().snapshot
+    env.store.calls.clear()
 
-    world.take()
-    sweep_uploads(world.archive, grace=timedelta(0))
+    _ = env.catalog
+    env.verify(snapshot, record=False)
+
+    assert used_permissions(env.store) == documented_permissions("Inspect or verify snapshots")
+
+
+def test_taking_snapshots_uses_the_documented_policy(env: FakeEnvironment) -> None:
+    """This includes cleaning up interrupted uploads. Permissions to read the bucket's settings are optional."""
+    env.take()
+    sweep_uploads(env.archive, grace=timedelta(0))
 
     policy = re.search(r"```json\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert policy is not None
     optional = {"s3:GetBucketObjectLockConfiguration", "s3:DeleteObjectVersion"}
     optional |= {"s3:GetBucketVersioning", "s3:ListBucketVersions", "s3:GetLifecycleConfiguration"}
-    assert needed(world.store) == set(re.findall(r"s3:\w+", policy[1])) - optional
+    assert used_permissions(env.store) == set(re.findall(r"s3:\w+", policy[1])) - optional
