@@ -1,11 +1,4 @@
-"""A log of changes as the operator records it, for stories that only read one: it follows a database.
-
-database = EtcdDatabase.of_keys(100)                 # a snapshot of it is `base`
-log = RecordedLog(archive, base, database)
-database.put(b"/registry/configmaps/shop/a", b"...")
-log.follow(at=NOON)                                  # what was written since came at noon
-log.store(until=NOON + 10 * SECOND)                  # one segment
-"""
+"""Writes a change log for a fake database without running the operator's recorder."""
 
 from __future__ import annotations
 
@@ -24,38 +17,41 @@ from fakes.etcd_database import EtcdDatabase
 
 
 class RecordedLog:
-    """`revision` is the last one that it has seen."""
+    """A recording that starts at the snapshot `base`. `revision` is the last revision that it received."""
 
     def __init__(
         self, archive: Archive, base: Snapshot, database: EtcdDatabase, *, encoder: Encoder | None = None
     ) -> None:
         self.revision = revision_of(base)
-        self._archive, self._stretch = archive, base.id
-        self._database, self._encoder = database, encoder or FakeEncoder()
+        self._archive = archive
+        self._recording_id = base.id
+        self._database = database
+        self._encoder = encoder or FakeEncoder()
         self._since = base.taken_at
         self._last: PreviousSegment | None = None
-        self._begin()
+        self._start_segment()
 
     def follow(self, *, at: datetime) -> int:
-        """Take in what was written to the database since the last time, and return its revision."""
-        new = [record for record in self._database.records if record.main > self.revision]
-        for revision, found in groupby(new, key=lambda record: record.main):
-            events = [record.event for record in found]
+        """Receive the database's new revisions with the timestamp `at`, and return the last revision."""
+        new_records = [record for record in self._database.records if record.main > self.revision]
+        for revision, records in groupby(new_records, key=lambda record: record.main):
+            events = [record.event for record in records]
             self._writer.add_revision(events, received_ms=int(at.timestamp() * 1000))
             self.revision = revision
         return self.revision
 
     def store(self, *, until: datetime) -> Segment:
-        """Store what came since the last time as one segment, also where that is nothing."""
-        changes, payload = self._writer.changes, self._writer.payload()
-        piece = RecordedBatch(self._first, self.revision, self._since, until, changes, payload, "cdf818194e3a8c32")
+        """Store the changes received since the previous call as one segment, which may be empty."""
+        changes = self._writer.changes
+        payload = self._writer.payload()
+        batch = RecordedBatch(self._first, self.revision, self._since, until, changes, payload, "cdf818194e3a8c32")
         segment, self._last = store_segment(
-            self._archive, self._stretch, piece, encoder=self._encoder, previous=self._last
+            self._archive, self._recording_id, batch, encoder=self._encoder, previous=self._last
         )
         self._since = until
-        self._begin()
+        self._start_segment()
         return segment
 
-    def _begin(self) -> None:
+    def _start_segment(self) -> None:
         self._first = self.revision + 1
         self._writer = PayloadWriter()

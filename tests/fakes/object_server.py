@@ -1,14 +1,13 @@
-"""An API server in memory for single objects, to be bent: it vanishes, refuses a kind, or fails for a while.
+"""An in-memory Kubernetes API server with fault injection.
 
-Rules this fake keeps:
-- It says no wherever the real one does (contract/test_object_server.py runs over both): names and addresses that
-  are taken, stale versions, namespaces that are missing or going, fields that cannot be changed.
-- It has no controllers: `finish` is what they do when a namespace or an object is to go.
-- One call after the other, from whatever thread; `after_write` runs in the thread that wrote.
-- Bodies are understood as far as `fakes.stored_objects` has a schema for them.
+- It rejects the same requests as a real server: duplicate names and addresses, stale resource versions, missing or
+  terminating namespaces, and changes to immutable fields. contract/test_object_server.py runs against both.
+- It has no controllers. Call `finalize_namespace` to complete the deletion of a namespace.
+- Calls from all threads are serialized. `after_write` runs in the thread that made the write.
+- It decodes only the protobuf fields that have a schema in `fakes.stored_objects`.
 
     server = FakeObjectServer()
-    server.fail(ApiDenied("no"), call="create", kind="Secret")
+    server.fail(ApiDenied("forbidden"), call="create", kind="Secret")
 """
 
 from __future__ import annotations
@@ -50,110 +49,118 @@ _KINDS = {
     ),
     ApiResource("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", False, VERBS),
 }
-_STATUS = {403: ApiDenied, 404: ResourceMissing, 409: ResourceConflict, 500: ApiUnreachable}
-_STATUS |= dict.fromkeys((400, 422), ResourceInvalid)
-_UNCHANGEABLE = {"Secret": ("type",), "PersistentVolumeClaim": ("spec",)}
+_ERRORS_BY_STATUS = {403: ApiDenied, 404: ResourceMissing, 409: ResourceConflict, 500: ApiUnreachable}
+_ERRORS_BY_STATUS |= dict.fromkeys((400, 422), ResourceInvalid)
+_IMMUTABLE_FIELDS = {"Secret": ("type",), "PersistentVolumeClaim": ("spec",)}
 _NOW = "2026-08-20T03:00:00Z"
-_NEVER_SERVED = ("deletionTimestamp", "deletionGracePeriodSeconds", "selfLink")
-Place = tuple[str, str, str]
-"""Label of the collection, namespace and name."""
+_DROPPED_ON_CREATE = ("deletionTimestamp", "deletionGracePeriodSeconds", "selfLink")
+ObjectKey = tuple[str, str, str]
+"""The resource label, namespace and name of an object."""
 
 
-def refusal(status: int, message: str) -> KubernetesError:
-    """Return what the adapter raises for an answer of the API."""
-    return _STATUS[status](message, subject="https://fake", context={"status": status})
+def api_error(status: int, message: str) -> KubernetesError:
+    """Return the error that the adapter raises for an HTTP status."""
+    return _ERRORS_BY_STATUS[status](message, subject="https://fake", context={"status": status})
 
 
 @dataclass
-class Trouble:
-    """What a call runs into. `is_late`: it was carried out, and only the answer was lost."""
+class InjectedFault:
+    """An injected error. If `loses_response` is set, the request takes effect and only the response is lost."""
 
     error: KubernetesError
     call: str
     kind: str
     times: int
-    is_late: bool
+    loses_response: bool
 
 
 @dataclass
 class FakeObjectServer:
-    """Implements ports.kubernetes.ObjectServer. `written` notes each call that changed something."""
+    """Implements `ports.kubernetes.ObjectServer`. `written` logs the verb and kind of every successful write."""
 
     cluster: str = "fake"
-    objects: dict[Place, Document] = field(default_factory=dict)
+    objects: dict[ObjectKey, Document] = field(default_factory=dict)
     written: list[str] = field(default_factory=list)
     after_write: Callable[[], object] = lambda: None
-    """What happens right after each write."""
+    """Called after every successful write."""
 
     def __post_init__(self) -> None:
         self._resources = set(_KINDS)
-        self._troubles: list[Trouble] = []
+        self._faults: list[InjectedFault] = []
         self._mutex = RLock()
         self._revisions = count(1)
         self._uids = count(1)
         self.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}})
 
-    # What tests do to it
+    # Test controls
 
     def make(self, document: Document) -> Document:
-        """Create an object as somebody else would."""
+        """Create an object as another client, without logging it in `written`."""
         resource = self.resource(document["kind"])
-        made = self.create(resource, document["metadata"].get("namespace", ""), json.dumps(document).encode())
+        created = self.create(resource, document["metadata"].get("namespace", ""), json.dumps(document).encode())
         self.written.pop()
-        return made
+        return created
 
     def fail(
-        self, error: KubernetesError, *, call: str = "", kind: str = "", times: int = 1 << 30, is_late: bool = False
+        self,
+        error: KubernetesError,
+        *,
+        call: str = "",
+        kind: str = "",
+        times: int = 1 << 30,
+        loses_response: bool = False,
     ) -> None:
-        """Let the next calls of a name and kind end so; both empty: all of them."""
-        self._troubles.append(Trouble(error, call, kind, times, is_late))
+        """Raise `error` from the next `times` calls of the method `call` for `kind`.
+
+        An empty filter matches every call.
+        """
+        self._faults.append(InjectedFault(error, call, kind, times, loses_response))
 
     def resource(self, kind: str) -> ApiResource:
-        return next(each for each in self._resources if each.kind == kind)
+        return next(resource for resource in self._resources if resource.kind == kind)
 
-    def recover(self) -> None:
-        """Let nothing fail any more."""
-        self._troubles.clear()
+    def clear_faults(self) -> None:
+        self._faults.clear()
 
-    def finish(self, name: str) -> None:
-        """Take a namespace away that is going, with all that is in it, as its controller does."""
-        for place in [each for each in self.objects if each[1] == name or each == ("namespaces", "", name)]:
-            del self.objects[place]
+    def finalize_namespace(self, name: str) -> None:
+        """Remove a terminating namespace and its contents, as the namespace controller does."""
+        for key in [key for key in self.objects if key[1] == name or key == ("namespaces", "", name)]:
+            del self.objects[key]
 
     def serve(self, resource: ApiResource) -> None:
-        """Serve one more collection."""
+        """Add a resource type."""
         self._resources.add(resource)
 
-    # The port
+    # ObjectServer methods
 
     def resources(self, *, refresh: bool = False) -> ApiResources:
-        return self._do(
-            "resources", "", lambda: ApiResources(tuple(sorted(self._resources, key=lambda each: each.label)))
+        return self._handle(
+            "resources", "", lambda: ApiResources(tuple(sorted(self._resources, key=lambda resource: resource.label)))
         )
 
     def get(self, resource: ApiResource, namespace: str, name: str) -> Document | None:
-        return self._do("get", resource.kind, lambda: deepcopy(self.objects.get((resource.label, namespace, name))))
+        return self._handle("get", resource.kind, lambda: deepcopy(self.objects.get((resource.label, namespace, name))))
 
     def create(
         self, resource: ApiResource, namespace: str, body: bytes, *, dry_run: bool = False, manager: str = ""
     ) -> Document:
         def create() -> Document:
-            said = _understood(body, resource, namespace)
-            place = resource.label, namespace, said["metadata"]["name"]
-            if said["metadata"].get("resourceVersion"):
-                raise refusal(500, "resourceVersion should not be set on objects to be created")
-            self._check_namespace(namespace, place[2])
-            self._check_addresses(said, None)
-            if (there := self.objects.get(place)) is not None:
-                going = "object is being deleted: " if "deletionTimestamp" in there["metadata"] else ""
-                raise refusal(409, f'{going}{resource.plural} "{place[2]}" already exists')
-            made = self._born(said, resource)
-            fields = {"fieldsType": "FieldsV1", "fieldsV1": managed(said)}
+            submitted = _decode_body(body, resource, namespace)
+            key = resource.label, namespace, submitted["metadata"]["name"]
+            if submitted["metadata"].get("resourceVersion"):
+                raise api_error(500, "resourceVersion should not be set on objects to be created")
+            self._check_namespace(namespace, key[2])
+            self._check_addresses(submitted, None)
+            if (existing := self.objects.get(key)) is not None:
+                prefix = "object is being deleted: " if "deletionTimestamp" in existing["metadata"] else ""
+                raise api_error(409, f'{prefix}{resource.plural} "{key[2]}" already exists')
+            created = self._with_server_fields(submitted, resource)
+            fields = {"fieldsType": "FieldsV1", "fieldsV1": fields_v1(submitted)}
             label = {"manager": manager or "etcd-dr", "operation": "Update", "apiVersion": resource.api_version}
-            made["metadata"]["managedFields"] = [{**label, **fields}]
-            return self._keep(place, made, dry_run=dry_run)
+            created["metadata"]["managedFields"] = [{**label, **fields}]
+            return self._save(key, created, dry_run=dry_run)
 
-        return self._do("create", resource.kind, create, writes=not dry_run)
+        return self._handle("create", resource.kind, create, writes=not dry_run)
 
     def replace(
         self,
@@ -166,177 +173,189 @@ class FakeObjectServer:
         status: bool = False,
     ) -> Document:
         def replace() -> Document:
-            said, place = _understood(body, resource, namespace), (resource.label, namespace, name)
-            if said["metadata"]["name"] != name:
-                raise refusal(400, f"the name of the object does not match the name on the URL ({name})")
-            live = self._live(place)
-            self._check_version(said, live, is_demanded=resource.kind == "Service")
+            submitted = _decode_body(body, resource, namespace)
+            key = (resource.label, namespace, name)
+            if submitted["metadata"]["name"] != name:
+                raise api_error(400, f"the name of the object does not match the name on the URL ({name})")
+            live = self._live(key)
+            self._check_version(submitted, live, is_required=resource.kind == "Service")
             if status:
-                return self._keep(place, {**live, "status": said.get("status")}, dry_run=dry_run)
-            self._check_addresses(said, live)
-            for each in _UNCHANGEABLE.get(resource.kind, ()):
-                if said.get(each) != live.get(each):
-                    raise refusal(422, f'{resource.kind} "{name}" is invalid: {each}: field is immutable')
-            changed = {name: value for name, value in said.items() if name != "status"}
+                return self._save(key, {**live, "status": submitted.get("status")}, dry_run=dry_run)
+            self._check_addresses(submitted, live)
+            for field_name in _IMMUTABLE_FIELDS.get(resource.kind, ()):
+                if submitted.get(field_name) != live.get(field_name):
+                    raise api_error(422, f'{resource.kind} "{name}" is invalid: {field_name}: field is immutable')
+            changed = {name: value for name, value in submitted.items() if name != "status"}
             if "status" in live:
                 changed["status"] = live["status"]
-            changed["metadata"] = _own_metadata(live) | _without(said["metadata"], _own_metadata(live))
+            changed["metadata"] = _server_metadata(live) | _without(submitted["metadata"], _server_metadata(live))
             changed["metadata"].setdefault("managedFields", live["metadata"]["managedFields"])
-            return self._keep(place, changed, dry_run=dry_run)
+            return self._save(key, changed, dry_run=dry_run)
 
-        return self._do("replace", resource.kind, replace, writes=not dry_run)
+        return self._handle("replace", resource.kind, replace, writes=not dry_run)
 
     def merge(self, resource: ApiResource, namespace: str, name: str, change: Mapping[str, Any]) -> Document:
         def merge() -> Document:
-            place = resource.label, namespace, name
-            live = self._live(place)
+            key = resource.label, namespace, name
+            live = self._live(key)
             self._check_version(change, live)
-            return self._keep(place, _merged(live, change))
+            return self._save(key, _merged(live, change))
 
-        return self._do("merge", resource.kind, merge, writes=True)
+        return self._handle("merge", resource.kind, merge, writes=True)
 
     def delete(self, resource: ApiResource, namespace: str, name: str, *, uid: str) -> None:
         def delete() -> None:
-            place = resource.label, namespace, name
-            live = self._live(place)
+            key = resource.label, namespace, name
+            live = self._live(key)
             if live["metadata"]["uid"] != uid:
-                raise refusal(409, "the UID in the precondition does not match the UID in record")
-            going = _merged(live, {"metadata": {"deletionTimestamp": _NOW}})
+                raise api_error(409, "the UID in the precondition does not match the UID in record")
+            terminating = _merged(live, {"metadata": {"deletionTimestamp": _NOW}})
             if resource.kind == "Namespace":
-                going["status"] = {"phase": "Terminating"}
-            self._keep(place, going)
+                terminating["status"] = {"phase": "Terminating"}
+            self._save(key, terminating)
 
-        self._do("delete", resource.kind, delete, writes=True)
+        self._handle("delete", resource.kind, delete, writes=True)
 
     def list(self, resource: ApiResource, namespace: str = "", *, only_metadata: bool = False) -> Iterator[Document]:
-        def rows() -> list[Document]:
+        def list_documents() -> list[Document]:
             if resource not in self._resources:
-                raise refusal(404, "404 page not found")
-            found = [
-                deepcopy(each)
-                for (label, place, _), each in sorted(self.objects.items())
-                if label == resource.label and namespace in ("", place)
+                raise api_error(404, "404 page not found")
+            documents = [
+                deepcopy(document)
+                for (label, object_namespace, _), document in sorted(self.objects.items())
+                if label == resource.label and namespace in ("", object_namespace)
             ]
             if only_metadata:
                 partial = {"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata"}
-                return [{**partial, "metadata": each["metadata"]} for each in found]
-            return [_without(each, ("apiVersion", "kind")) for each in found]
+                return [{**partial, "metadata": document["metadata"]} for document in documents]
+            return [_without(document, ("apiVersion", "kind")) for document in documents]
 
-        yield from self._do("list", resource.kind, rows)
+        yield from self._handle("list", resource.kind, list_documents)
 
     def close(self) -> None:
         pass
 
-    def _do(self, call: str, kind: str, work: Callable[[], Any], *, writes: bool = False) -> Any:
+    def _handle(self, call: str, kind: str, operation: Callable[[], Any], *, writes: bool = False) -> Any:
         with self._mutex:
-            trouble = next(
-                (each for each in self._troubles if each.times and each.call in ("", call) and each.kind in ("", kind)),
+            fault = next(
+                (
+                    fault
+                    for fault in self._faults
+                    if fault.times and fault.call in ("", call) and fault.kind in ("", kind)
+                ),
                 None,
             )
-            if trouble is not None:
-                trouble.times -= 1
-                if trouble.is_late:
-                    work()
-                raise trouble.error
-            done = work()
+            if fault is not None:
+                fault.times -= 1
+                if fault.loses_response:
+                    operation()
+                raise fault.error
+            result = operation()
             if writes:
                 self.written.append(f"{call} {kind}")
         if writes:
             self.after_write()
-        return done
+        return result
 
-    def _live(self, place: Place) -> Document:
-        if place not in self.objects:
-            raise refusal(404, f'{place[0]} "{place[2]}" not found')
-        return deepcopy(self.objects[place])
+    def _live(self, key: ObjectKey) -> Document:
+        if key not in self.objects:
+            raise api_error(404, f'{key[0]} "{key[2]}" not found')
+        return deepcopy(self.objects[key])
 
     def _check_namespace(self, namespace: str, name: str) -> None:
         if not namespace:
             return
         live = self.objects.get(("namespaces", "", namespace))
         if live is None:
-            raise refusal(404, f'namespaces "{namespace}" not found')
+            raise api_error(404, f'namespaces "{namespace}" not found')
         if "deletionTimestamp" in live["metadata"]:
-            why = f"unable to create new content in namespace {namespace} because it is being terminated"
-            raise refusal(403, f'"{name}" is forbidden: {why}')
+            reason = f"unable to create new content in namespace {namespace} because it is being terminated"
+            raise api_error(403, f'"{name}" is forbidden: {reason}')
 
-    def _check_version(self, said: Mapping[str, Any], live: Document, *, is_demanded: bool = False) -> None:
-        metadata = said.get("metadata") or {}
-        version, uid = metadata.get("resourceVersion"), metadata.get("uid")
-        if is_demanded and not version:
-            raise refusal(422, 'metadata.resourceVersion: Invalid value: "": must be specified for an update')
+    def _check_version(self, submitted: Mapping[str, Any], live: Document, *, is_required: bool = False) -> None:
+        metadata = submitted.get("metadata") or {}
+        version = metadata.get("resourceVersion")
+        uid = metadata.get("uid")
+        if is_required and not version:
+            raise api_error(422, 'metadata.resourceVersion: Invalid value: "": must be specified for an update')
         if version and version != live["metadata"]["resourceVersion"]:
-            raise refusal(409, "the object has been modified; please apply your changes to the latest version")
+            raise api_error(409, "the object has been modified; please apply your changes to the latest version")
         if uid and uid != live["metadata"]["uid"]:
-            raise refusal(409, f"Precondition failed: UID in precondition: {uid}")
+            raise api_error(409, f"Precondition failed: UID in precondition: {uid}")
 
-    def _check_addresses(self, said: Document, live: Document | None) -> None:
-        """Refuse addresses and ports that another Service has, and another address for the same one."""
-        if said["kind"] != "Service":
+    def _check_addresses(self, submitted: Document, live: Document | None) -> None:
+        """Reject an IP or node port that another Service uses, and any change to a Service's cluster IP."""
+        if submitted["kind"] != "Service":
             return
-        spec, own = said.setdefault("spec", {}), (live or {}).get("spec") or {}
+        spec = submitted.setdefault("spec", {})
+        live_spec = (live or {}).get("spec") or {}
         others = [
-            each["spec"]
-            for each in self.objects.values()
-            if each["kind"] == "Service" and (live is None or each["metadata"]["uid"] != live["metadata"]["uid"])
+            other["spec"]
+            for other in self.objects.values()
+            if other["kind"] == "Service" and (live is None or other["metadata"]["uid"] != live["metadata"]["uid"])
         ]
-        taken = {each["clusterIP"] for each in others}
-        address = spec.get("clusterIP") or own.get("clusterIP")
-        if live is not None and address != own["clusterIP"]:
-            raise refusal(422, "spec.clusterIPs[0]: Invalid value: may not change once set")
-        if address in taken - {"None"}:
-            raise refusal(422, "spec.clusterIPs: failed to allocated ip with error:provided IP is already allocated")
-        spec["clusterIP"] = address or next(ip for number in count(1) if (ip := f"10.0.0.{number}") not in taken)
-        ports = {port.get("nodePort") for each in others for port in each.get("ports") or ()} - {None}
+        allocated = {other_spec["clusterIP"] for other_spec in others}
+        address = spec.get("clusterIP") or live_spec.get("clusterIP")
+        if live is not None and address != live_spec["clusterIP"]:
+            raise api_error(422, "spec.clusterIPs[0]: Invalid value: may not change once set")
+        if address in allocated - {"None"}:
+            raise api_error(422, "spec.clusterIPs: failed to allocated ip with error:provided IP is already allocated")
+        spec["clusterIP"] = address or next(ip for number in count(1) if (ip := f"10.0.0.{number}") not in allocated)
+        ports = {port.get("nodePort") for other_spec in others for port in other_spec.get("ports") or ()} - {None}
         if ports & {port.get("nodePort") for port in spec.get("ports") or ()}:
-            raise refusal(422, "spec.ports[0].nodePort: Invalid value: provided port is already allocated")
+            raise api_error(422, "spec.ports[0].nodePort: Invalid value: provided port is already allocated")
 
-    def _born(self, said: Document, resource: ApiResource) -> Document:
-        """Return an object with what the server gives it; its status, and the marks of an old deletion, are dropped."""
-        made = _without(said, ("status",) if resource.has_status else ())
+    def _with_server_fields(self, submitted: Document, resource: ApiResource) -> Document:
+        """Return the object with server-assigned fields, and without its old status and deletion metadata."""
+        created = _without(submitted, ("status",) if resource.has_status else ())
         uid = str(UUID(int=next(self._uids)))
-        made["metadata"] = _without(said["metadata"], _NEVER_SERVED) | {"uid": uid, "creationTimestamp": _NOW}
+        created["metadata"] = _without(submitted["metadata"], _DROPPED_ON_CREATE) | {
+            "uid": uid,
+            "creationTimestamp": _NOW,
+        }
         if resource.kind == "Namespace":
-            made |= {"spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}}
-        return made
+            created |= {"spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}}
+        return created
 
-    def _keep(self, place: Place, document: Document, *, dry_run: bool = False) -> Document:
-        """Keep an object, or take it away where nothing holds it any more, and return it as it is then."""
-        before = self.objects.get(place)
+    def _save(self, key: ObjectKey, document: Document, *, dry_run: bool = False) -> Document:
+        """Store and return the object. Remove it instead if it is terminating and has no finalizers."""
+        before = self.objects.get(key)
         if dry_run or document == before:
             return deepcopy(document)
         document["metadata"]["resourceVersion"] = str(next(self._revisions))
-        holds = document["metadata"].get("finalizers") or (document.get("spec") or {}).get("finalizers")
-        if "deletionTimestamp" in document["metadata"] and not holds:
-            self.objects.pop(place, None)
+        finalizers = document["metadata"].get("finalizers") or (document.get("spec") or {}).get("finalizers")
+        if "deletionTimestamp" in document["metadata"] and not finalizers:
+            self.objects.pop(key, None)
         else:
-            self.objects[place] = deepcopy(document)
+            self.objects[key] = deepcopy(document)
         return document
 
 
-def _understood(body: bytes, resource: ApiResource, namespace: str) -> Document:
-    said = document_of(body)
-    if (said["apiVersion"], said["kind"]) != (resource.api_version, resource.kind):
-        raise refusal(400, f"the API version in the data ({said['apiVersion']}) is not the expected one")
-    if said["metadata"].setdefault("namespace", namespace) != namespace:
-        raise refusal(400, "the namespace of the provided object does not match the namespace sent on the request")
+def _decode_body(body: bytes, resource: ApiResource, namespace: str) -> Document:
+    submitted = document_of(body)
+    if (submitted["apiVersion"], submitted["kind"]) != (resource.api_version, resource.kind):
+        raise api_error(400, f"the API version in the data ({submitted['apiVersion']}) is not the expected one")
+    if submitted["metadata"].setdefault("namespace", namespace) != namespace:
+        raise api_error(400, "the namespace of the provided object does not match the namespace sent on the request")
     if not namespace:
-        del said["metadata"]["namespace"]
-    return said
+        del submitted["metadata"]["namespace"]
+    return submitted
 
 
-def managed(document: Document) -> Document:
-    """Return the fields that whoever writes a document manages, as far as entries of maps go."""
-    said: Document = {f"f:{name}": {} for name in document if name not in ("apiVersion", "kind", "metadata", "status")}
+def fields_v1(document: Document) -> Document:
+    """Return the `fieldsV1` value for the client that writes the document, down to the keys of `data` and `spec`."""
+    fields: Document = {
+        f"f:{name}": {} for name in document if name not in ("apiVersion", "kind", "metadata", "status")
+    }
     for name in ("data", "spec"):
         if isinstance(document.get(name), dict):
             dot: Document = {".": {}} if name == "data" else {}
-            said[f"f:{name}"] = dot | {f"f:{each}": {} for each in document[name]}
-    return said
+            fields[f"f:{name}"] = dot | {f"f:{key}": {} for key in document[name]}
+    return fields
 
 
-def _own_metadata(live: Document) -> Document:
-    """Return what a replacement cannot change."""
+def _server_metadata(live: Document) -> Document:
+    """Return the metadata fields that a replace request cannot change."""
     kept = ("uid", "creationTimestamp", "deletionTimestamp", "resourceVersion")
     return {name: live["metadata"][name] for name in kept if name in live["metadata"]}
 
@@ -346,7 +365,7 @@ def _without(document: Mapping[str, Any], names: Any) -> Document:
 
 
 def _merged(live: Any, change: Mapping[str, Any]) -> Document:
-    """Return a document with a merge patch (RFC 7386)."""
+    """Apply a JSON merge patch (RFC 7386)."""
     merged = dict(live) if isinstance(live, dict) else {}
     for name, value in change.items():
         if value is None:

@@ -1,10 +1,10 @@
-"""Kubernetes objects in a few words: as documents, as the product reads them, and in an etcd.
+"""Builders for Kubernetes objects: as documents, as etcd entries and as `StoredObject` values.
 
-    found("ConfigMap/a", data={"x": "1"}, finalizers=["example.com/hold"])
-    found("example.com/v1 Run/a")
+    stored_object("ConfigMap/settings", data={"x": "1"}, finalizers=["example.com/hold"])
+    stored_object("Run/nightly", apiVersion="example.com/v1")
 
-An object lies in the namespace `shop`, and is called `a` where no name is said. Keywords that are fields of the
-metadata go there. A kind that is not in `_GROUPS` is of the core group, unless its version is said before it.
+A `reference` is KIND/NAME, as in kubectl. The default name is `a`, and the default namespace is `shop`. Keyword
+arguments are the object's fields. Metadata fields, such as `labels`, are placed under `metadata`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from fakes.bolt_file import BoltFile
 from fakes.etcd_history import EtcdHistory
 from fakes.stored_objects import METADATA, Document, key_of, stored
 
-_GROUPS = {
+_DEFAULT_API_VERSIONS = {
     **dict.fromkeys(("Deployment", "ReplicaSet", "StatefulSet", "ControllerRevision"), "apps/v1"),
     **dict.fromkeys(("Job", "CronJob"), "batch/v1"),
     "APIService": "apiregistration.k8s.io/v1",
@@ -37,69 +37,80 @@ _FOLDERS = {
     "PriorityClass": "priorityclasses",
     "Service": "services/specs",
 }
-_OF_THE_CLUSTER = {"APIService", "CustomResourceDefinition", "Namespace", "Node", "PersistentVolume", "PriorityClass"}
+_CLUSTER_SCOPED_KINDS = {
+    "APIService",
+    "CustomResourceDefinition",
+    "Namespace",
+    "Node",
+    "PersistentVolume",
+    "PriorityClass",
+}
 
 GOING = "2026-08-20T03:00:00Z"
-"""A deletionTimestamp."""
 
 
-def document(what: str, **fields: Any) -> Document:
-    api_version, _, named = what.rpartition(" ")
-    kind, _, name = named.partition("/")
-    metadata = {"name": name or "a", "namespace": "" if kind in _OF_THE_CLUSTER else "shop"}
-    metadata |= {each: fields.pop(each) for each in METADATA if each in fields}
-    said = {each: value for each, value in metadata.items() if value or each == "name"}
-    return {"apiVersion": api_version or _GROUPS.get(kind, "v1"), "kind": kind, "metadata": said, **fields}
+def document(reference: str, **fields: Any) -> Document:
+    api_version, _, kind_and_name = reference.rpartition(" ")
+    kind, _, name = kind_and_name.partition("/")
+    metadata = {"name": name or "a", "namespace": "" if kind in _CLUSTER_SCOPED_KINDS else "shop"}
+    metadata |= {field: fields.pop(field) for field in METADATA if field in fields}
+    nonempty_metadata = {field: value for field, value in metadata.items() if value or field == "name"}
+    return {
+        "apiVersion": api_version or _DEFAULT_API_VERSIONS.get(kind, "v1"),
+        "kind": kind,
+        "metadata": nonempty_metadata,
+        **fields,
+    }
 
 
-def entry(what: str, *, prefix: str = "/registry", **fields: Any) -> tuple[bytes, bytes]:
-    """Return the key and the value that etcd has for an object."""
-    said = document(what, **fields)
-    kind, group = said["kind"], said["apiVersion"].rpartition("/")[0]
+def entry(reference: str, *, prefix: str = "/registry", **fields: Any) -> tuple[bytes, bytes]:
+    """Return the etcd key and value of an object."""
+    manifest = document(reference, **fields)
+    kind = manifest["kind"]
+    group = manifest["apiVersion"].rpartition("/")[0]
     is_custom = "." in group and not group.endswith(".k8s.io")
     folder = f"{group}/{kind.lower()}s" if is_custom else _FOLDERS.get(kind, f"{kind.lower()}s")
-    return key_of(said, folder, prefix=prefix), stored(said)
+    return key_of(manifest, folder, prefix=prefix), stored(manifest)
 
 
 def read(key: bytes, value: bytes) -> StoredObject:
-    """Return the object that a value has to be."""
-    each = read_object(key, value, revision=7)
-    assert each is not None
-    return each
+    """Parse an etcd value that must contain an object."""
+    parsed = read_object(key, value, revision=7)
+    assert parsed is not None
+    return parsed
 
 
-def found(what: str, **fields: Any) -> StoredObject:
-    """Return an object as it was stored, with a uid that no server gives."""
-    return read(*entry(what, **{"uid": f"old-{what}", **fields}))
+def stored_object(reference: str, **fields: Any) -> StoredObject:
+    """Return a stored object. Its default UID differs from every UID that a server assigns."""
+    return read(*entry(reference, **{"uid": f"old-{reference}", **fields}))
 
 
-def owner(what: str, uid: str = "u1", *, controller: bool = True) -> Document:
-    """Return a reference to an owner."""
-    said = document(what)
-    named = {"apiVersion": said["apiVersion"], "kind": said["kind"], "name": said["metadata"]["name"]}
-    return {**named, "uid": uid, "controller": controller}
+def owner(reference: str, uid: str = "u1", *, controller: bool = True) -> Document:
+    """Return an entry for `ownerReferences`."""
+    manifest = document(reference)
+    identity = {"apiVersion": manifest["apiVersion"], "kind": manifest["kind"], "name": manifest["metadata"]["name"]}
+    return {**identity, "uid": uid, "controller": controller}
 
 
-def owned(what: str, by: str, owner_uid: str = "u1", **fields: Any) -> StoredObject:
-    return found(what, ownerReferences=[owner(by, owner_uid)], **fields)
+def owned_object(reference: str, by: str, owner_uid: str = "u1", **fields: Any) -> StoredObject:
+    return stored_object(reference, ownerReferences=[owner(by, owner_uid)], **fields)
 
 
 def file_of(history: EtcdHistory) -> bytes:
-    """Return a snapshot of an etcd."""
+    """Return the contents of a snapshot file with this history."""
     return BoltFile(history.buckets()).sealed()
 
 
 def message(**fields: Any) -> bytes:
-    """Return protobuf without a schema: `message(_1="name", _2=b"...")`; a list is a repeated field."""
+    """Encode a protobuf message by field number: `message(_1="name", _2=b"...")`. A list is a repeated field."""
     return b"".join(
-        encode_field(int(number[1:]), each)
+        encode_field(int(number[1:]), item)
         for number, value in fields.items()
-        for each in (value if isinstance(value, list) else [value])
+        for item in (value if isinstance(value, list) else [value])
     )
 
 
-def numbered(what: str, **fields: Any) -> StoredObject:
-    """Return an object of a kind that has no schema here, with the fields of a `message` behind its metadata."""
-    api_version, kind = what.split()
+def schemaless_object(api_version: str, kind: str, **fields: Any) -> StoredObject:
+    """Return a protobuf object whose fields are given by number (`_2=...`), for kinds without a test schema."""
     body = message(_1=message(_1="a", _3="shop"), **fields)
     return read(b"/registry/any/shop/a", b"k8s\0" + message(_1=message(_1=api_version, _2=kind), _2=body))

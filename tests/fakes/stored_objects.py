@@ -1,11 +1,8 @@
-"""Kubernetes objects as etcd has them, made from documents, and documents made from them.
+"""Converts Kubernetes documents to and from the values that the API server stores in etcd.
 
-Rules this fake keeps:
-- It has a schema, which the product has not: the numbers are those of Kubernetes' own generated.proto files, for the few kinds and
-  fields that tests use. A field that is not named here is an error, so that no test relies on one that was dropped.
-- What a real API server makes of these bytes is tried in contract/test_object_server.py.
-
-    stored({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"x": "1"}})  # b"k8s\\0..."
+Unlike the product, this module has protobuf schemas. The field numbers come from the generated.proto files of
+Kubernetes, and cover only the kinds and fields that tests use. An unknown field raises an error, so that a test cannot
+rely on a field that was dropped. contract/test_object_server.py sends these encodings to a real API server.
 """
 
 from __future__ import annotations
@@ -22,8 +19,11 @@ from etcd_dr.domain.protobuf import encode_field, iter_fields, to_int64
 
 Document = dict[str, Any]
 Schema = Mapping[str, tuple[int, Any]]
-"""Number and type of each field: `text`, `number`, `flag`, `time`, `raw`, `port`, `map`, `bytes map`, another
-schema, or one of these in a list."""
+"""Maps a field name to its number and type.
+
+The type is `text`, `number`, `flag`, `time`, `raw`, `port`, `map`, `bytes map` or a nested schema. A type inside a list
+is a repeated field.
+"""
 
 _OWNER: Schema = {
     "kind": (1, "text"),
@@ -107,7 +107,7 @@ _BACKEND: Schema = {"service": (4, {"name": (1, "text"), "port": (2, _SERVICE_PO
 
 def _ingress(default: str, backend: Schema) -> Schema:
     path = {"path": (1, "text"), "backend": (2, backend), "pathType": (3, "text")}
-    # IngressRuleValue is a message of its own, which JSON has inline.
+    # IngressRuleValue is a nested message in protobuf, but is inlined in JSON.
     rule = {"host": (1, "text"), "": (2, {"http": (1, {"paths": (1, [path])})})}
     return {"spec": (2, {default: (1, backend), "rules": (3, [rule])})}
 
@@ -149,16 +149,16 @@ _KINDS: Mapping[str, Schema] = {
 def _schema(api_version: str, kind: str) -> Schema | None:
     if kind == "Ingress":
         is_v1 = api_version == "networking.k8s.io/v1"
-        more = _ingress("defaultBackend", _BACKEND) if is_v1 else _ingress("backend", _OLD_BACKEND)
+        fields = _ingress("defaultBackend", _BACKEND) if is_v1 else _ingress("backend", _OLD_BACKEND)
     elif kind in _KINDS and (api_version.count(".") == 0 or ".k8s.io" in api_version):
-        more = _KINDS[kind]
+        fields = _KINDS[kind]
     else:
         return None
-    return {"metadata": (1, METADATA), **more}
+    return {"metadata": (1, METADATA), **fields}
 
 
 def stored(document: Mapping[str, Any]) -> bytes:
-    """Return the value that etcd has for an object: protobuf for Kubernetes' own kinds, JSON for others."""
+    """Encode an object as an etcd value: protobuf for built-in kinds that have a schema, and JSON otherwise."""
     schema = _schema(document["apiVersion"], document["kind"])
     if schema is None:
         return json.dumps(document).encode()
@@ -168,53 +168,52 @@ def stored(document: Mapping[str, Any]) -> bytes:
 
 
 def stored_as_cbor(document: Mapping[str, Any]) -> bytes:
-    """Return the value that etcd has for a custom resource where the API server writes CBOR: texts are bytes there."""
+    """Encode a custom resource as CBOR. The API server writes strings as byte strings."""
 
-    def written(value: Any) -> Any:
+    def encode_strings(value: Any) -> Any:
         if isinstance(value, dict):
-            return {name.encode(): written(each) for name, each in value.items()}
+            return {name.encode(): encode_strings(item) for name, item in value.items()}
         if isinstance(value, list):
-            return [written(each) for each in value]
+            return [encode_strings(item) for item in value]
         return value.encode() if isinstance(value, str) else value
 
-    return b"\xd9\xd9\xf7" + cbor2.dumps(written(document))
+    return b"\xd9\xd9\xf7" + cbor2.dumps(encode_strings(document))
 
 
 def document_of(value: bytes) -> Document:
-    """Return the document that such a value says; a field or kind without a schema is a KeyError."""
+    """Decode an etcd value. Raises KeyError for a field or kind that has no schema."""
     if value.startswith(b"{"):
-        found: Document = json.loads(value)
-        return found
+        document: Document = json.loads(value)
+        return document
     envelope = dict(iter_fields(value.removeprefix(b"k8s\0")))
-    said = {number: text.decode() for number, text in iter_fields(_raw(envelope[1])) if isinstance(text, bytes)}
-    schema = _schema(said[1], said[2])
+    type_meta = {number: text.decode() for number, text in iter_fields(_raw(envelope[1])) if isinstance(text, bytes)}
+    schema = _schema(type_meta[1], type_meta[2])
     if schema is None:
-        raise KeyError(said[2])
-    return {"apiVersion": said[1], "kind": said[2], **_document(_raw(envelope[2]), schema)}
+        raise KeyError(type_meta[2])
+    return {"apiVersion": type_meta[1], "kind": type_meta[2], **_decode_message(_raw(envelope[2]), schema)}
 
 
 def protobuf_of(document: Mapping[str, Any], schema: Schema) -> bytes:
-    """Return a message."""
-    written = b""
+    encoded = b""
     for name, value in document.items():
-        if name not in schema:  # what is inline in JSON
+        if name not in schema:  # The field is inlined in JSON.
             number, inner = schema[""]
             assert name in inner, name
-            written += encode_field(number, protobuf_of({name: value}, inner))
+            encoded += encode_field(number, protobuf_of({name: value}, inner))
             continue
         number, kind = schema[name]
-        for each in value if isinstance(kind, list) else [value]:
-            written += _written(number, each, kind[0] if isinstance(kind, list) else kind)
-    return written
+        for item in value if isinstance(kind, list) else [value]:
+            encoded += _encode_value(number, item, kind[0] if isinstance(kind, list) else kind)
+    return encoded
 
 
-def _written(number: int, value: Any, kind: Any) -> bytes:
+def _encode_value(number: int, value: Any, kind: Any) -> bytes:
     if isinstance(kind, Mapping):
         return encode_field(number, protobuf_of(value, kind))
     if kind in ("map", "bytes map"):
         return b"".join(
-            encode_field(number, encode_field(1, name) + encode_field(2, _entry(each, kind)))
-            for name, each in value.items()
+            encode_field(number, encode_field(1, name) + encode_field(2, _entry(item, kind)))
+            for name, item in value.items()
         )
     match kind:
         case "time":
@@ -233,29 +232,29 @@ def _entry(value: str, kind: str) -> str | bytes:
     return b64decode(value) if kind == "bytes map" else value
 
 
-def _document(raw: bytes, schema: Schema) -> Document:
+def _decode_message(raw: bytes, schema: Schema) -> Document:
     by_number = {number: (name, kind) for name, (number, kind) in schema.items()}
-    found: Document = {}
+    document: Document = {}
     for number, value in iter_fields(raw):
         name, kind = by_number[number]
         is_list = isinstance(kind, list)
-        said = _read(value, kind[0] if is_list else kind)
+        decoded = _decode_value(value, kind[0] if is_list else kind)
         if not name:
-            found |= said
+            document |= decoded
         elif is_list:
-            found.setdefault(name, []).append(said)
+            document.setdefault(name, []).append(decoded)
         elif kind in ("map", "bytes map"):
-            found.setdefault(name, {}).update(said)
-        elif said not in ("", None):
-            found[name] = said
-    return found
+            document.setdefault(name, {}).update(decoded)
+        elif decoded not in ("", None):
+            document[name] = decoded
+    return document
 
 
-def _read(value: int | bytes, kind: Any) -> Any:
+def _decode_value(value: int | bytes, kind: Any) -> Any:
     if isinstance(value, int):
         return bool(value) if kind == "flag" else to_int64(value)
     if isinstance(kind, Mapping):
-        return _document(value, kind)
+        return _decode_message(value, kind)
     inner = dict(iter_fields(value)) if kind != "text" else {}
     match kind:
         case "map":

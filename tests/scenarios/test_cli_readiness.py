@@ -1,4 +1,4 @@
-"""`readiness`, `objectives` and `kit` over a real directory, without etcd: answers and exit statuses."""
+"""Tests for the output and exit status of `readiness`, `objectives` and `kit`, with a directory store and no etcd."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from builders.command_line import CommandLine
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
 from scenarios.documented_json import differences, examples
-from scenarios.moments_world import SECOND, RecordedWorld
+from scenarios.recorded_cluster import SECOND, RecordedCluster
 
 
 def configure(directory: Path, objectives: str) -> None:
@@ -31,7 +31,7 @@ clusters:
 
 @pytest.fixture
 def cli(tmp_path: Path) -> CommandLine:
-    """A command whose store has one snapshot, taken and proven just now."""
+    """Return a CLI whose store contains one new, verified snapshot."""
     configure(tmp_path, "{rpo: 2h, rto: 15m}")
     (tmp_path / "password").write_text("very secret")
     (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.of_keys(30).to_bytes()))
@@ -40,27 +40,30 @@ def cli(tmp_path: Path) -> CommandLine:
     return cli
 
 
-def test_empty_store_is_a_no_and_one_that_cannot_be_read_is_unknown(tmp_path: Path) -> None:
-    empty, gone = (CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / n)})("readiness") for n in ("store", "gone"))
+def test_readiness_is_no_for_an_empty_store_and_unknown_for_a_missing_store(tmp_path: Path) -> None:
+    empty = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store")})("readiness")
+    missing = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "missing")})("readiness")
 
-    assert (empty.status, gone.status) == (2, 3)
+    assert empty.status == 2
+    assert missing.status == 3
     assert "recoverable now: no" in empty.out
     assert "snapshot.none" in empty.out
 
 
-def test_reservations_are_told_with_commands_that_lead_here(cli: CommandLine) -> None:
-    (cli.directory / "etcd-dr.yaml").unlink()  # as on a laptop, which knows the store alone
-    words = ("readiness", "--cluster", "prod")
+def test_readiness_warnings_suggest_commands_for_the_same_cluster(cli: CommandLine) -> None:
+    (cli.directory / "etcd-dr.yaml").unlink()  # Only the store is known, as on a laptop.
+    arguments = ("readiness", "--cluster", "prod")
 
-    done, document = (cli(*words, *more, environment={"ETCD_DR_STORE": cli.store}) for more in ((), ("-o", "json")))
+    result = cli(*arguments, environment={"ETCD_DR_STORE": cli.store})
+    document = cli(*arguments, "-o", "json", environment={"ETCD_DR_STORE": cli.store}).document
 
-    assert done.status == 1
-    assert "recoverable now: yes, with warnings" in done.out
-    assert "etcd-dr drill run --cluster prod" in done.out
-    assert list(differences(examples()["readiness"], document.document)) == []
+    assert result.status == 1
+    assert "recoverable now: yes, with warnings" in result.out
+    assert "etcd-dr drill run --cluster prod" in result.out
+    assert list(differences(examples()["readiness"], document)) == []
 
 
-def test_one_flipped_bit_that_a_verification_found_moves_the_verdict(cli: CommandLine) -> None:
+def test_readiness_is_no_after_verification_detects_a_flipped_bit(cli: CommandLine) -> None:
     data = next(Path(cli.store).rglob("data"))
     content = bytearray(data.read_bytes())
     content[len(content) // 2] ^= 1
@@ -68,80 +71,96 @@ def test_one_flipped_bit_that_a_verification_found_moves_the_verdict(cli: Comman
     data.write_bytes(content)
     cli("snapshot", "verify")
 
-    done = cli("readiness", "-o", "json")
+    result = cli("readiness", "-o", "json")
 
-    assert (done.status, done.document["recoverable"]) == (2, "no")
-    assert [reason["code"] for reason in done.document["reasons"]] == ["snapshot.none_proven"]
-
-
-def test_exit_status_of_objectives_is_that_of_the_worse_one(cli: CommandLine) -> None:
-    """Broken is worse than unknown; nothing promised is nothing broken."""
-    for objectives, status, word in (
-        ("{rpo: 7d}", 0, "met"),
-        ("{rpo: 1ms}", 2, "broken"),
-        ("{rto: 15m}", 3, "unknown"),
-        ("{rpo: 1ms, rto: 15m}", 2, "broken"),
-        ("{}", 0, "unset"),
-    ):
-        configure(cli.directory, objectives)
-
-        done = cli("objectives", "-o", "json")
-
-        assert (done.status, done.document["exit_status"], done.document["status"]) == (status, status, word)
+    assert result.status == 2
+    assert result.document["recoverable"] == "no"
+    assert [reason["code"] for reason in result.document["reasons"]] == ["snapshot.none_proven"]
 
 
-def test_objectives_are_told_with_the_figures_behind_them(cli: CommandLine) -> None:
-    out, document = cli("objectives").out, cli("objectives", "-o", "json").document
+@pytest.mark.parametrize(
+    ("objectives", "exit_status", "status"),
+    [
+        pytest.param("{rpo: 7d}", 0, "met", id="RPO met"),
+        pytest.param("{rpo: 1ms}", 2, "broken", id="RPO violated"),
+        pytest.param("{rto: 15m}", 3, "unknown", id="RTO unknown"),
+        pytest.param("{rpo: 1ms, rto: 15m}", 2, "broken", id="RPO violated and RTO unknown"),
+        pytest.param("{}", 0, "unset", id="no objectives"),
+    ],
+)
+def test_objectives_exits_with_the_worst_status(
+    cli: CommandLine, objectives: str, exit_status: int, status: str
+) -> None:
+    configure(cli.directory, objectives)
+
+    result = cli("objectives", "-o", "json")
+
+    assert result.status == exit_status
+    assert result.document["exit_status"] == exit_status
+    assert result.document["status"] == status
+
+
+def test_objectives_prints_the_supporting_figures(cli: CommandLine) -> None:
+    out = cli("objectives").out
+    document = cli("objectives", "-o", "json").document
 
     assert out.startswith(("RPO met", "RPO at risk"))
-    assert all(said in out for said in ("RTO unknown", "2 h", "(exceeds the RPO)", "etcd-dr drill run"))
+    assert all(text in out for text in ("RTO unknown", "2 h", "(exceeds the RPO)", "etcd-dr drill run"))
     assert list(differences(examples()["objectives"], document)) == []
 
 
-def test_empty_store_keeps_no_promise(cli: CommandLine) -> None:
-    """The RPO is not broken yet, because nothing was due for as long."""
+def test_empty_store_meets_no_objective(cli: CommandLine) -> None:
+    """The RPO is only at risk, because no snapshot has been overdue for that long."""
     assert cli("snapshot", "delete", "latest", "--force", "--yes").status == 0
 
-    done = cli("objectives", "-o", "json")
+    result = cli("objectives", "-o", "json")
 
-    rpo, rto = done.document["rpo"], done.document["rto"]
-    assert (done.status, rpo["status"], rpo["age_seconds"], rto["status"]) == (2, "at-risk", None, "broken")
+    rpo = result.document["rpo"]
+    rto = result.document["rto"]
+    assert result.status == 2
+    assert rpo["status"] == "at-risk"
+    assert rpo["age_seconds"] is None
+    assert rto["status"] == "broken"
 
 
-def test_log_of_changes_is_judged_where_nothing_but_the_store_is_known(tmp_path: Path) -> None:
-    """A laptop is not configured for recording: what would be lost is what came after the log's end."""
-    world, cli = RecordedWorld(tmp_path), CommandLine(tmp_path, {"PATH": ""})
-    store = world.keep_in(tmp_path / "kept")
+def test_evaluates_the_change_log_without_a_configuration_file(tmp_path: Path) -> None:
+    """Even if recording is not configured on this machine, the data loss is measured from the end of the change log."""
+    recorded = RecordedCluster(tmp_path)
+    cli = CommandLine(tmp_path, {"PATH": ""})
+    store = recorded.export_store(tmp_path / "kept")
 
-    standing = cli("objectives", "--store", store, "-o", "json").document["rpo"]
+    rpo = cli("objectives", "--store", store, "-o", "json").document["rpo"]
     reasons = cli("readiness", "--store", store, "-o", "json").document["reasons"]
 
-    assert datetime.fromisoformat(standing["covered_until"]) == world.base.taken_at + 20 * SECOND
-    assert {each["code"]: each["weight"] for each in reasons}["changes.stopped"] == "note"
+    assert datetime.fromisoformat(rpo["covered_until"]) == recorded.base.taken_at + 20 * SECOND
+    assert {reason["code"]: reason["weight"] for reason in reasons}["changes.stopped"] == "note"
 
 
-def test_kit_has_the_clusters_configuration_and_names_of_secret_files_only(cli: CommandLine, tmp_path: Path) -> None:
-    made = cli("kit", "create", tmp_path / "kit", "-o", "json")
-    again = cli("--config", tmp_path / "kit" / "etcd-dr.yaml", "kit", "create", tmp_path / "kit2")
+def test_kit_contains_the_configuration_but_only_the_paths_of_secret_files(cli: CommandLine, tmp_path: Path) -> None:
+    created = cli("kit", "create", tmp_path / "kit", "-o", "json")
+    recreated = cli("--config", tmp_path / "kit" / "etcd-dr.yaml", "kit", "create", tmp_path / "kit2")
 
-    assert made.status == again.status == 0, made.err + again.err
+    assert created.status == recreated.status == 0, created.err + recreated.err
     assert (tmp_path / "kit" / "etcd-dr.yaml").read_text() == (tmp_path / "kit2" / "etcd-dr.yaml").read_text()
-    assert made.document["needed"] == [{"setting": "etcd.password_file", "path": str(tmp_path / "password")}]
+    assert created.document["needed"] == [{"setting": "etcd.password_file", "path": str(tmp_path / "password")}]
     assert "very secret" not in "".join(path.read_text() for path in (tmp_path / "kit").iterdir())
-    assert list(differences(examples()["kit create"], made.document)) == []
+    assert list(differences(examples()["kit create"], created.document)) == []
 
 
-def test_check_of_a_kit_ends_with_the_worst_answer(cli: CommandLine, tmp_path: Path) -> None:
-    """No etcdutl is at hand here. A broken configuration is an answer too: whoever tests a kit wants a table."""
+def test_kit_check_exits_with_the_worst_result(cli: CommandLine, tmp_path: Path) -> None:
+    """The PATH has no etcdutl. An invalid configuration is reported as a failed check instead of an error."""
     assert cli("kit", "create", tmp_path / "kit").status == 0
 
-    done, table = cli("kit", "check", tmp_path / "kit", "-o", "json"), cli("kit", "check", tmp_path / "kit")
+    result = cli("kit", "check", tmp_path / "kit", "-o", "json")
+    table = cli("kit", "check", tmp_path / "kit")
     (tmp_path / "kit" / "etcd-dr.yaml").write_text("clusters: [}")
     broken = cli("kit", "check", tmp_path / "kit", "-o", "json")
 
-    results, later = ({check["name"]: check["result"] for check in each.document["checks"]} for each in (done, broken))
-    assert (done.status, table.status, broken.status) == (2, 2, 2)
-    assert results["restore tool"] == later["configuration"] == "failed"
+    results = {check["name"]: check["result"] for check in result.document["checks"]}
+    broken_results = {check["name"]: check["result"] for check in broken.document["checks"]}
+    assert result.status == table.status == broken.status == 2
+    assert results["restore tool"] == "failed"
+    assert broken_results["configuration"] == "failed"
     assert results["store"] == results["key"] == results["files"] == "passed"
     assert "next (restore tool): " in table.out
-    assert list(differences(examples()["kit check"], done.document)) == []
+    assert list(differences(examples()["kit check"], result.document)) == []

@@ -18,7 +18,7 @@ from builders.command_line import CommandLine
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
-from scenarios.moments_world import RecordedWorld
+from scenarios.recorded_cluster import RecordedCluster
 
 RUN_COMMAND = "import runpy; runpy.run_module('etcd_dr.cli', run_name='__main__')"
 HANG_MAIN_STORE = """
@@ -74,11 +74,11 @@ def cli(tmp_path: Path, etcd_port: int) -> CommandLine:
 
 
 @pytest.fixture
-def recorded(cli: CommandLine) -> RecordedWorld:
+def recorded(cli: CommandLine) -> RecordedCluster:
     """Put a snapshot and a change log into both stores."""
-    source = RecordedWorld(cli.directory)
-    source.keep_in(cli.directory / "main")
-    source.keep_in(cli.directory / "offsite")
+    source = RecordedCluster(cli.directory)
+    source.export_store(cli.directory / "main")
+    source.export_store(cli.directory / "offsite")
     return source
 
 
@@ -129,9 +129,9 @@ def test_list_and_show_mark_a_damaged_copy(cli: CommandLine) -> None:
     assert "DAMAGED" in cli("snapshot", "show").out
 
 
-def test_list_applies_the_limit_to_all_stores_together(cli: CommandLine, recorded: RecordedWorld) -> None:
-    newer = recorded.take().snapshot
-    recorded.keep_in(cli.directory / "offsite")
+def test_list_applies_the_limit_to_all_stores_together(cli: CommandLine, recorded: RecordedCluster) -> None:
+    newer = recorded.env.take().snapshot
+    recorded.export_store(cli.directory / "offsite")
 
     [listed] = cli("snapshot", "list", "--limit", "1", "-o", "json").document["snapshots"]
 
@@ -194,14 +194,14 @@ def test_commands_report_a_fallback_from_damaged_data(cli: CommandLine, command:
     assert result.err.count("Trying store offsite") == 1
 
 
-def test_fetches_an_identical_point_in_time_from_the_copy(cli: CommandLine, recorded: RecordedWorld) -> None:
+def test_fetches_an_identical_point_in_time_from_the_copy(cli: CommandLine, recorded: RecordedCluster) -> None:
     expected = cli.directory / "expected.db"
     actual = cli.directory / "actual.db"
-    cli("snapshot", "fetch", "--at-revision", recorded.deleted, "--to", expected)
+    cli("snapshot", "fetch", "--at-revision", recorded.delete_revision, "--to", expected)
     for path in (data_file(cli, "main"), *cli.directory.glob("main/v1/prod/changes/*/*")):
         flip_bit(path)
 
-    result = cli("snapshot", "fetch", "--at-revision", recorded.deleted, "--to", actual)
+    result = cli("snapshot", "fetch", "--at-revision", recorded.delete_revision, "--to", actual)
 
     assert result.err.count("Trying store offsite") == 3
     assert actual.read_bytes() == expected.read_bytes()
@@ -246,12 +246,15 @@ def test_writes_only_verified_data_to_standard_output(cli: CommandLine) -> None:
 
     assert from_copy.returncode == 0, from_copy.stderr
     assert from_copy.stdout == original
-    assert (all_damaged.returncode, all_damaged.stdout) == (SnapshotDamaged.exit_status, b"")
+    assert all_damaged.returncode == SnapshotDamaged.exit_status
+    assert all_damaged.stdout == b""
 
 
 @pytest.mark.slow
-def test_a_hung_directory_costs_one_wait_and_does_not_block_the_exit(cli: CommandLine, recorded: RecordedWorld) -> None:
-    result = fetch_to_pipe(cli, "--at-revision", str(recorded.deleted), setup=HANG_MAIN_STORE)
+def test_a_hung_directory_costs_one_wait_and_does_not_block_the_exit(
+    cli: CommandLine, recorded: RecordedCluster
+) -> None:
+    result = fetch_to_pipe(cli, "--at-revision", str(recorded.delete_revision), setup=HANG_MAIN_STORE)
 
     assert result.returncode == 0, result.stderr
     assert result.stderr.count(b"blocked request") == 1

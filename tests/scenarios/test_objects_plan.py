@@ -1,4 +1,4 @@
-"""What a plan says of single objects, what it misses, and that nothing is written over which nobody was shown."""
+"""Tests for object restore plans. A restore must never overwrite a change that the user has not seen."""
 
 from __future__ import annotations
 
@@ -8,7 +8,17 @@ from typing import Any
 
 import pytest
 
-from builders.object_restore import CONFIGS, NAMESPACE, SECRET, ObjectRestoreHarness, not_created
+from builders.object_restore import (
+    CONFIG_MAPS,
+    FORBIDDEN,
+    INVALID_SPEC,
+    NAMESPACE,
+    SECRET,
+    WEBHOOK_DOWN,
+    ObjectRestoreHarness,
+    assert_all_created,
+    not_created,
+)
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreResult, PlannedObject
 from etcd_dr.domain.objects.readable import FieldChange
 from etcd_dr.domain.objects.resources import ApiResource
@@ -20,328 +30,438 @@ from etcd_dr.workflows.objects.find import MatchedObjects
 from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
 from etcd_dr.workflows.objects.restore import ExecutedRestore, execute_confirmed_plan
 from fakes.object_server import FakeObjectServer
-from fakes.objects import found, owned, read
-from rows import bend, rows
+from fakes.objects import owned_object, read, stored_object
 
-RUN, RUNS = "example.com/v1 Run", "serve 'example.com/v1 Run' runs is_namespaced=True has_status=True"
-FINISHED = found(RUN, status={"phase": "Succeeded"})
-DEFINITION = "CustomResourceDefinition/widgets.example.com"
-OTHER_TYPE = found("Secret", data={"x": "Yg=="}, type="other")
+FINISHED_RUN = stored_object("Run", apiVersion="example.com/v1", status={"phase": "Succeeded"})
+WIDGET_CRD = "CustomResourceDefinition/widgets.example.com"
 
 
-DENIED = {
-    "nothing is written where nobody sees what is": ("fail forbidden kind=Secret", "changed create refused"),
-    "the namespace is no object of who has rights in it": ("fail forbidden kind=Namespace", "skip create create"),
-}
-
-
-@rows("orders, actions", DENIED)
-def test_what_may_not_be_read_takes_nothing_from_the_rest(
-    world: ObjectRestoreHarness, orders: str, actions: str
+@pytest.mark.parametrize(
+    ("forbidden_kind", "actions"),
+    [
+        pytest.param(
+            "Secret",
+            [ObjectAction.CHANGED, ObjectAction.CREATE, ObjectAction.REFUSED],
+            id="unreadable Secret is not written",
+        ),
+        pytest.param(
+            "Namespace",
+            [ObjectAction.SKIP, ObjectAction.CREATE, ObjectAction.CREATE],
+            id="unreadable namespace is skipped",
+        ),
+    ],
+)
+def test_forbidden_kind_does_not_block_other_objects(
+    object_restore: ObjectRestoreHarness, forbidden_kind: str, actions: list[ObjectAction]
 ) -> None:
-    world.restore(NAMESPACE)
+    object_restore.restore(NAMESPACE)
+    object_restore.server.fail(FORBIDDEN, kind=forbidden_kind)
 
-    plan = bend(world, orders).plan(NAMESPACE, CONFIGS[0], SECRET)
+    plan = object_restore.plan(NAMESPACE, CONFIG_MAPS[0], SECRET)
 
-    assert " ".join(each.action for each in plan) == actions
-    assert not_created(world.carry_out(plan)) == ""
-
-
-def test_webhook_that_fails_in_the_plan_takes_nothing_from_the_others(world: ObjectRestoreHarness) -> None:
-    """What still exists cannot be compared; what is missing can be created, perhaps the webhook's own workload."""
-    world.restore(CONFIGS[0])
-
-    assert [each.action for each in bend(world, "fail webhook replace").plan(*CONFIGS)][1:] == [ObjectAction.CREATE] * 2
+    assert [planned.action for planned in plan] == actions
+    assert_all_created(object_restore.execute(plan))
 
 
-@rows("forbidden", {"in one list": "get", "one by one by who may not list": "list"})
-def test_many_objects_are_asked_for(world: ObjectRestoreHarness, forbidden: str) -> None:
-    """One by one, thousands take a minute."""
-    many = [found(f"ConfigMap/n{number}", data={"x": "1"}) for number in range(60)]
-    world.restore(*many[1:])
-    world.fail("forbidden", forbidden, "ConfigMap")
+def test_webhook_failure_during_planning_does_not_block_missing_objects(object_restore: ObjectRestoreHarness) -> None:
+    """Existing objects cannot be compared, but the missing objects may include the webhook's own workload."""
+    object_restore.restore(CONFIG_MAPS[0])
+    object_restore.server.fail(WEBHOOK_DOWN, call="replace")
 
-    actions = {each.identity.name: each.action for each in world.plan(*many)}
+    _existing, *missing = object_restore.plan(*CONFIG_MAPS)
 
-    assert actions == {each.name: ObjectAction.CREATE if each is many[0] else ObjectAction.EQUAL for each in many}
+    assert [planned.action for planned in missing] == [ObjectAction.CREATE] * 2
 
 
-@pytest.mark.parametrize(("strategy", "action"), [("None", "create"), ("Webhook", "refused")])
-def test_old_version_is_not_sent_half_understood(world: ObjectRestoreHarness, strategy: str, action: str) -> None:
-    """Where a webhook translates, versions have other fields, and the server drops those that it does not know."""
-    bend(world, "serve_definitions; serve Widget widgets").make(DEFINITION, spec={"conversion": {"strategy": strategy}})
+@pytest.mark.parametrize("forbidden_call", ["get", "list"])
+def test_plans_many_objects_with_either_list_or_get_permission(
+    object_restore: ObjectRestoreHarness, forbidden_call: str
+) -> None:
+    """A list request is preferred, because thousands of get requests take a minute."""
+    many = [stored_object(f"ConfigMap/n{number}", data={"x": "1"}) for number in range(60)]
+    object_restore.restore(*many[1:])
+    object_restore.server.fail(FORBIDDEN, call=forbidden_call, kind="ConfigMap")
 
-    assert [each.action for each in world.plan(found("example.com/v1alpha1 Widget", namespace=""))] == [action]
+    actions = {planned.identity.name: planned.action for planned in object_restore.plan(*many)}
 
-
-@rows("orders", {"served": RUNS, "after its definition": ""})
-def test_finished_work_waits_for_a_word(world: ObjectRestoreHarness, orders: str) -> None:
-    bend(world, f"serve_definitions; {orders}")
-    definition = found("CustomResourceDefinition/runs.example.com")
-
-    asked, allowed = (world.planned(FINISHED, definition, allowed=word) for word in (None, RestoreApproval.RUN_AGAIN))
-
-    assert (asked.action, asked.required_approval, asked.needs_user_action) == (
-        ObjectAction.ASK,
-        RestoreApproval.RUN_AGAIN,
-        True,
-    )
-    assert "status.phase: Succeeded" in asked.reason
-    assert allowed.action is ObjectAction.CREATE
+    assert actions.pop("n0") is ObjectAction.CREATE
+    assert actions == {stored.name: ObjectAction.EQUAL for stored in many[1:]}
 
 
-def test_finished_work_that_is_there_needs_no_word(world: ObjectRestoreHarness) -> None:
-    [planned] = bend(world, f"{RUNS}; make Namespace/shop; make '{RUN}'").plan(FINISHED)
+@pytest.mark.parametrize(("strategy", "action"), [("None", ObjectAction.CREATE), ("Webhook", ObjectAction.REFUSED)])
+def test_rejects_an_unserved_version_that_needs_a_conversion_webhook(
+    object_restore: ObjectRestoreHarness, strategy: str, action: ObjectAction
+) -> None:
+    """Such versions have different fields, and the server drops unknown fields."""
+    object_restore.serve_crds()
+    object_restore.serve("Widget", "widgets")
+    object_restore.create(WIDGET_CRD, spec={"conversion": {"strategy": strategy}})
 
-    assert (planned.action, planned.needs_user_action) == (ObjectAction.EQUAL, False)
+    [planned] = object_restore.plan(stored_object("Widget", apiVersion="example.com/v1alpha1", namespace=""))
 
-
-def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: ObjectRestoreHarness) -> None:
-    """What differs and was not meant is none of it."""
-    claim = found("PersistentVolumeClaim", spec={"storageClassName": "fast"})
-    world.restore(claim)
-    world.live("PersistentVolumeClaim")["spec"] = {"storageClassName": "slow"}
-
-    [asked], [left] = world.plan(claim, puts_back=True), world.plan(claim)
-
-    assert (asked.action, asked.needs_user_action) == (ObjectAction.CHANGED, True)
-    assert (left.action, left.needs_user_action) == (ObjectAction.CHANGED, False)
+    assert planned.action is action
 
 
-def test_encrypted_object_is_left_out_only_where_it_is_missing_or_named(world: ObjectRestoreHarness) -> None:
-    sealed = read(b"/registry/secrets/shop/a", b"k8s:enc:aescbc:v1:key1:x")
-    [_, missing] = world.plan(sealed)
-    world.restore(SECRET)
+@pytest.mark.parametrize(
+    "is_served", [pytest.param(True, id="kind is served"), pytest.param(False, id="CRD must be restored first")]
+)
+def test_finished_task_requires_approval(object_restore: ObjectRestoreHarness, is_served: bool) -> None:
+    object_restore.serve_crds()
+    if is_served:
+        object_restore.serve("Run", "runs", is_namespaced=True, has_status=True)
+    crd = stored_object("CustomResourceDefinition/runs.example.com")
 
-    [there], [named] = world.plan(sealed), world.plan(sealed, puts_back=True)
+    unapproved = object_restore.plan_entry(FINISHED_RUN, crd)
+    approved = object_restore.plan_entry(FINISHED_RUN, crd, allowed=RestoreApproval.RUN_AGAIN)
 
-    assert [each.needs_user_action for each in (missing, there, named)] == [True, False, True]
+    assert unapproved.action is ObjectAction.ASK
+    assert unapproved.required_approval is RestoreApproval.RUN_AGAIN
+    assert unapproved.needs_user_action
+    assert "status.phase: Succeeded" in unapproved.reason
+    assert approved.action is ObjectAction.CREATE
 
 
-def test_only_what_is_named_itself_gets_its_old_state(world: ObjectRestoreHarness) -> None:
-    """Whoever names a namespace has not named what is in it, and a name may be that of several objects."""
-    world.restore(*CONFIGS)
+def test_finished_task_that_still_exists_needs_no_approval(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.serve("Run", "runs", is_namespaced=True, has_status=True)
+    object_restore.create("Namespace/shop")
+    object_restore.create("Run", apiVersion="example.com/v1")
+
+    [planned] = object_restore.plan(FINISHED_RUN)
+
+    assert planned.action is ObjectAction.EQUAL
+    assert not planned.needs_user_action
+
+
+def test_immutable_change_needs_user_action_only_if_a_revert_was_requested(
+    object_restore: ObjectRestoreHarness,
+) -> None:
+    pvc = stored_object("PersistentVolumeClaim", spec={"storageClassName": "fast"})
+    object_restore.restore(pvc)
+    object_restore.live("PersistentVolumeClaim")["spec"] = {"storageClassName": "slow"}
+
+    [with_revert] = object_restore.plan(pvc, revert_changed=True)
+    [without_revert] = object_restore.plan(pvc)
+
+    assert with_revert.action is ObjectAction.CHANGED
+    assert with_revert.needs_user_action
+    assert without_revert.action is ObjectAction.CHANGED
+    assert not without_revert.needs_user_action
+
+
+def test_encrypted_object_needs_user_action_only_if_missing_or_reverted(object_restore: ObjectRestoreHarness) -> None:
+    encrypted = read(b"/registry/secrets/shop/a", b"k8s:enc:aescbc:v1:key1:x")
+    [_, missing] = object_restore.plan(encrypted)
+    object_restore.restore(SECRET)
+
+    [existing] = object_restore.plan(encrypted)
+    [reverted] = object_restore.plan(encrypted, revert_changed=True)
+
+    assert missing.needs_user_action
+    assert not existing.needs_user_action
+    assert reverted.needs_user_action
+
+
+def test_overwrites_only_objects_that_are_selected_unambiguously_by_name(object_restore: ObjectRestoreHarness) -> None:
+    """Specifying a namespace does not overwrite its contents. The name `b` exists in two namespaces."""
+    object_restore.restore(*CONFIG_MAPS)
     for name in "abc":
-        world.live(f"ConfigMap/{name}")["data"] = {"x": "new"}
-    elsewhere = found("ConfigMap/b", namespace="default", data={"x": "b"})
+        object_restore.live(f"ConfigMap/{name}")["data"] = {"x": "new"}
+    elsewhere = stored_object("ConfigMap/b", namespace="default", data={"x": "b"})
 
     def changed(*names: tuple[str, str], namespaces: tuple[str, ...] = ()) -> list[str]:
-        terms = ObjectRestoreOptions(selection=ObjectSelector(names=names, namespaces=namespaces))
-        plan = plan_restore(MatchedObjects((*CONFIGS, elsewhere)), server=world.server, options=terms)
-        return [each.identity.name for each in plan if each.action is ObjectAction.OVERWRITE]
+        options = ObjectRestoreOptions(selection=ObjectSelector(names=names, namespaces=namespaces))
+        plan = plan_restore(MatchedObjects((*CONFIG_MAPS, elsewhere)), server=object_restore.server, options=options)
+        return [planned.identity.name for planned in plan if planned.action is ObjectAction.OVERWRITE]
 
-    belongs = MatchedObjects((CONFIGS[0],), owned=frozenset({CONFIGS[0].identity}))
-    [beside] = plan_restore(belongs, server=world.server, options=ObjectRestoreOptions(revert_changed=True))
+    dependent = MatchedObjects((CONFIG_MAPS[0],), owned=frozenset({CONFIG_MAPS[0].identity}))
+    [dependent_entry] = plan_restore(
+        dependent, server=object_restore.server, options=ObjectRestoreOptions(revert_changed=True)
+    )
 
-    assert beside.action is ObjectAction.CHANGED
+    assert dependent_entry.action is ObjectAction.CHANGED
     assert changed(("namespace", "shop")) == []
     assert changed(("cm", "a"), ("cm", "b")) == ["a"]
     assert changed(("cm", "a"), ("cm", "b"), namespaces=("shop",)) == ["a", "b"]
 
 
-REPLACED = {
-    "what cannot be created again": ("fail invalid create", ObjectOutcome.FAILED),
-    "what a tool has made in its place since": ("delete Secret; make Secret", ObjectOutcome.CHANGED_SINCE),
-}
+def plan_secret_replacement(object_restore: ObjectRestoreHarness) -> tuple[PlannedObject, ...]:
+    """Plan a change to a Secret's immutable type. Assert that it requires approval, and return the approved plan."""
+    object_restore.restore(SECRET)
+    other_type = stored_object("Secret", data={"x": "Yg=="}, type="other")
+    unapproved = object_restore.plan_entry(other_type, revert_changed=True)
+    assert unapproved.required_approval is RestoreApproval.REPLACE
+    assert "type is Opaque (was other)" in unapproved.reason
+    return object_restore.plan(other_type, revert_changed=True, allowed=RestoreApproval.REPLACE)
 
 
-@rows("orders, outcome", REPLACED)
-def test_replacement_is_shown_and_does_not_delete(
-    world: ObjectRestoreHarness, orders: str, outcome: ObjectOutcome
+def test_replacement_does_not_delete_an_object_that_cannot_be_recreated(object_restore: ObjectRestoreHarness) -> None:
+    plan = plan_secret_replacement(object_restore)
+    object_restore.server.fail(INVALID_SPEC, call="create")
+    before = deepcopy(object_restore.live("Secret"))
+
+    results = object_restore.execute(plan)
+
+    assert results["secret/a"].outcome is ObjectOutcome.FAILED
+    assert object_restore.live("Secret") == before
+
+
+def test_replacement_does_not_delete_an_object_recreated_after_planning(object_restore: ObjectRestoreHarness) -> None:
+    plan = plan_secret_replacement(object_restore)
+    object_restore.delete("Secret")
+    object_restore.create("Secret")
+    before = deepcopy(object_restore.live("Secret"))
+
+    results = object_restore.execute(plan)
+
+    assert results["secret/a"].outcome is ObjectOutcome.CHANGED_SINCE
+    assert object_restore.live("Secret") == before
+
+
+@pytest.mark.parametrize(
+    ("revert_changed", "outcome"),
+    [
+        pytest.param(True, ObjectOutcome.CHANGED_SINCE, id="revert requested"),
+        pytest.param(False, ObjectOutcome.EXISTS, id="only missing objects requested"),
+    ],
+)
+def test_does_not_overwrite_an_object_created_after_planning(
+    object_restore: ObjectRestoreHarness, revert_changed: bool, outcome: ObjectOutcome
 ) -> None:
-    world.restore(SECRET)
-    asked = world.planned(OTHER_TYPE, puts_back=True)
-    plan = world.plan(OTHER_TYPE, puts_back=True, allowed=RestoreApproval.REPLACE)
-    there = deepcopy(bend(world, orders).live("Secret"))
+    object_restore.create("Namespace/shop")
+    plan = object_restore.plan(*CONFIG_MAPS, revert_changed=revert_changed)
+    object_restore.create("ConfigMap/a", data={"x": "other"})
+    object_restore.create("ConfigMap/b", data={"x": "b"})
 
-    assert (asked.required_approval, "type is Opaque (was other)" in asked.reason) == (RestoreApproval.REPLACE, True)
-    assert (world.carry_out(plan)["secret/a"].outcome, world.live("Secret")) == (outcome, there)
+    results = object_restore.execute(plan)
 
-
-@pytest.mark.parametrize(("is_asked_for", "outcome"), [(True, "changed-since"), (False, "exists")])
-def test_object_that_was_made_meanwhile_is_left_alone(
-    world: ObjectRestoreHarness, is_asked_for: bool, outcome: str
-) -> None:
-    """Whoever wants the old state is told that they do not have it; others have what they wanted."""
-    plan = bend(world, "make Namespace/shop").plan(*CONFIGS, puts_back=is_asked_for)
-    world.make("ConfigMap/a", data={"x": "other"})
-    world.make("ConfigMap/b", data={"x": "b"})
-
-    results = world.carry_out(plan)
-
-    assert not_created(results) == f"{outcome} configmap/a, exists configmap/b"
+    assert not_created(results) == {"configmap/a": outcome, "configmap/b": ObjectOutcome.EXISTS}
     assert results["configmap/b"].detail == "another client created an identical object"
-    assert (
-        is_asked_for
-        or results["configmap/a"].detail
-        == "another client created the object with different content: data.x is other (was a)"
-    )
-    assert world.live("ConfigMap/a")["data"] == {"x": "other"}
+    assert object_restore.live("ConfigMap/a")["data"] == {"x": "other"}
+    if not revert_changed:
+        detail = results["configmap/a"].detail
+        assert detail == "another client created the object with different content: data.x is other (was a)"
 
 
-class EditedWorld(ObjectRestoreHarness):
-    """All is there, and the ConfigMap `a` was changed since. `shown` is what each later question showed."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.restore(*CONFIGS, SECRET)
-        self.edit(x="bad")
-        self.shown: list[list[object]] = []
-
-    def edit_after_the_next_read(self, **data: str) -> None:
-        def get(resource: ApiResource, namespace: str, name: str) -> dict[str, Any] | None:
-            live = FakeObjectServer.get(self.server, resource, namespace, name)
-            if resource.kind == "ConfigMap":
-                del self.server.get
-                self.edit(**data)
-            return live
-
-        self.server.get = get  # type: ignore[method-assign]
-
-    def confirm(self, edits: list[str], *, agrees: bool) -> ExecutedRestore:
-        """Carry out a plan that was confirmed once, while a colleague makes one of the edits before each write."""
-        wanted, terms = MatchedObjects((*CONFIGS, SECRET)), ObjectRestoreOptions(revert_changed=True)
-
-        def write(plan: Sequence[PlannedObject]) -> list[ObjectRestoreResult]:
-            if not edits:
-                return list(self.carry_out(plan).values())
-            self.edit(x=edits.pop(0))
-            return [ObjectRestoreResult(each, ObjectOutcome.CHANGED_SINCE) for each in plan if each.action.writes]
-
-        def confirms(plan: Sequence[PlannedObject]) -> bool:
-            self.shown.append([change.new for each in plan for change in each.differences])
-            return agrees
-
-        plan = plan_restore(wanted, server=self.server, options=terms)
-        return execute_confirmed_plan(plan, wanted, server=self.server, options=terms, write=write, confirm=confirms)
+@pytest.fixture
+def edited(object_restore: ObjectRestoreHarness) -> ObjectRestoreHarness:
+    """Return a harness in which all objects exist, and `data.x` of ConfigMap `a` was changed from `a` to `bad`."""
+    object_restore.restore(*CONFIG_MAPS, SECRET)
+    object_restore.patch_config_map("a", {"x": "bad"})
+    return object_restore
 
 
-def test_plan_notes_which_version_was_compared_and_all_that_differs() -> None:
-    """Only over that one the old state may be written, so it is not the one that was read first."""
-    world = bend(EditedWorld(), "edit_after_the_next_read y=added")
+def patch_after_next_read(harness: ObjectRestoreHarness, name: str, data: dict[str, str]) -> None:
+    def get(resource: ApiResource, namespace: str, requested_name: str) -> dict[str, Any] | None:
+        live = FakeObjectServer.get(harness.server, resource, namespace, requested_name)
+        if resource.kind == "ConfigMap":
+            del harness.server.get
+            harness.patch_config_map(name, data)
+        return live
 
-    [planned] = world.plan(CONFIGS[0], puts_back=True)
+    harness.server.get = get  # type: ignore[method-assign]
 
-    compared = world.live("ConfigMap/a")["metadata"]["resourceVersion"]
-    assert (planned.action, planned.compared_version) == (ObjectAction.OVERWRITE, compared)
+
+def test_plan_records_the_compared_version_and_all_differences(edited: ObjectRestoreHarness) -> None:
+    """Only the compared version may be overwritten, and it can be newer than the version that was read first."""
+    patch_after_next_read(edited, "a", {"y": "added"})
+
+    [planned] = edited.plan(CONFIG_MAPS[0], revert_changed=True)
+
+    assert planned.action is ObjectAction.OVERWRITE
+    assert planned.compared_version == edited.live("ConfigMap/a")["metadata"]["resourceVersion"]
     assert planned.differences == (FieldChange("data.x", "a", "bad"), FieldChange("data.y", None, "added"))
 
 
-@rows("orders", {"before": "edit y=hotfix", "in the last moment": "edit_after_the_next_read y=hotfix"})
-def test_edit_that_nobody_was_shown_is_told_and_not_overwritten(orders: str) -> None:
-    world = EditedWorld()
-    plan = world.plan(CONFIGS[0], puts_back=True)
+def test_reports_and_keeps_an_edit_made_after_planning(edited: ObjectRestoreHarness) -> None:
+    plan = edited.plan(CONFIG_MAPS[0], revert_changed=True)
+    edited.patch_config_map("a", {"y": "hotfix"})
 
-    result = bend(world, orders).carry_out(plan)["configmap/a"]
+    result = edited.execute(plan)["configmap/a"]
 
-    assert (result.outcome, "data.y" in result.detail, "data.x" in result.detail) == ("changed-since", True, False)
-    assert world.live("ConfigMap/a")["data"] == {"x": "bad", "y": "hotfix"}
-
-
-def test_newer_version_that_says_the_same_is_put_back() -> None:
-    """Controllers write statuses and labels of their own all the time, and a person has seen all that is lost."""
-    world = EditedWorld()
-    plan = world.plan(CONFIGS[0], puts_back=True)
-    world.live("ConfigMap/a")["metadata"]["resourceVersion"] = "999"
-
-    assert world.carry_out(plan)["configmap/a"].outcome is ObjectOutcome.OVERWRITTEN
-    assert world.live("ConfigMap/a")["data"] == {"x": "a"}
+    assert result.outcome is ObjectOutcome.CHANGED_SINCE
+    assert "data.y" in result.detail
+    assert "data.x" not in result.detail
+    assert edited.live("ConfigMap/a")["data"] == {"x": "bad", "y": "hotfix"}
 
 
-CONFIRMED = {
-    "an edit is shown before it is written over": ("hotfix", True, "hotfix", ["put-back"], "a"),
-    "an edit that is not confirmed stays": ("hotfix", False, "hotfix", ["changed-since"], "hotfix"),
-    "a tool that writes all the time ends the questions": ("0 1 2 3 4", True, "0 1 2", ["changed-since"], "3"),
-    "an edit that brought the old state leaves nothing to ask": ("a", True, "", [], "a"),
-}
+def test_reports_and_keeps_an_edit_made_just_before_the_write(edited: ObjectRestoreHarness) -> None:
+    plan = edited.plan(CONFIG_MAPS[0], revert_changed=True)
+    patch_after_next_read(edited, "a", {"y": "hotfix"})
+
+    result = edited.execute(plan)["configmap/a"]
+
+    assert result.outcome is ObjectOutcome.CHANGED_SINCE
+    assert "data.y" in result.detail
+    assert "data.x" not in result.detail
+    assert edited.live("ConfigMap/a")["data"] == {"x": "bad", "y": "hotfix"}
 
 
-@rows("edits, agrees, shown, outcomes, left", CONFIRMED)
-def test_edit_after_the_confirmation(edits: str, agrees: bool, shown: str, outcomes: list[str], left: str) -> None:
-    world = EditedWorld()
+def test_overwrites_a_newer_resource_version_with_the_same_content(edited: ObjectRestoreHarness) -> None:
+    """Controllers constantly update the status and their own labels. The user has still seen every discarded change."""
+    plan = edited.plan(CONFIG_MAPS[0], revert_changed=True)
+    edited.live("ConfigMap/a")["metadata"]["resourceVersion"] = "999"
 
-    done = world.confirm(edits.split(), agrees=agrees)
+    assert edited.execute(plan)["configmap/a"].outcome is ObjectOutcome.OVERWRITTEN
+    assert edited.live("ConfigMap/a")["data"] == {"x": "a"}
 
-    assert world.shown == [[each] for each in shown.split()]
-    assert ([each.outcome for each in done.results], world.live("ConfigMap/a")["data"]) == (outcomes, {"x": left})
-    assert agrees or "hotfix" in done.results[0].detail
-    assert outcomes or {each.action for each in done.plan} == {ObjectAction.EQUAL}
+
+def restore_during_edits(
+    harness: ObjectRestoreHarness, edits: list[str], *, user_confirms: bool
+) -> tuple[ExecutedRestore, list[list[object]]]:
+    """Execute a confirmed plan while another client sets `data.x` to the next value of `edits` before every write.
+
+    Return the restore, and the live values that each additional confirmation prompt showed.
+    """
+    matched = MatchedObjects((*CONFIG_MAPS, SECRET))
+    options = ObjectRestoreOptions(revert_changed=True)
+    prompts: list[list[object]] = []
+
+    def write(plan: Sequence[PlannedObject]) -> list[ObjectRestoreResult]:
+        if not edits:
+            return list(harness.execute(plan).values())
+        harness.patch_config_map("a", {"x": edits.pop(0)})
+        return [ObjectRestoreResult(planned, ObjectOutcome.CHANGED_SINCE) for planned in plan if planned.action.writes]
+
+    def confirm(plan: Sequence[PlannedObject]) -> bool:
+        prompts.append([change.new for planned in plan for change in planned.differences])
+        return user_confirms
+
+    plan = plan_restore(matched, server=harness.server, options=options)
+    restore = execute_confirmed_plan(
+        plan, matched, server=harness.server, options=options, write=write, confirm=confirm
+    )
+    return restore, prompts
+
+
+def test_prompts_again_before_overwriting_a_concurrent_edit(edited: ObjectRestoreHarness) -> None:
+    restore, prompts = restore_during_edits(edited, ["hotfix"], user_confirms=True)
+
+    assert prompts == [["hotfix"]]
+    assert [result.outcome for result in restore.results] == [ObjectOutcome.OVERWRITTEN]
+    assert edited.live("ConfigMap/a")["data"] == {"x": "a"}
+
+
+def test_keeps_a_concurrent_edit_if_the_user_declines(edited: ObjectRestoreHarness) -> None:
+    restore, prompts = restore_during_edits(edited, ["hotfix"], user_confirms=False)
+
+    assert prompts == [["hotfix"]]
+    assert [result.outcome for result in restore.results] == [ObjectOutcome.CHANGED_SINCE]
+    assert "hotfix" in restore.results[0].detail
+    assert edited.live("ConfigMap/a")["data"] == {"x": "hotfix"}
+
+
+def test_stops_prompting_if_the_object_keeps_changing(edited: ObjectRestoreHarness) -> None:
+    restore, prompts = restore_during_edits(edited, ["0", "1", "2", "3", "4"], user_confirms=True)
+
+    assert prompts == [["0"], ["1"], ["2"]]
+    assert [result.outcome for result in restore.results] == [ObjectOutcome.CHANGED_SINCE]
+    assert edited.live("ConfigMap/a")["data"] == {"x": "3"}
+
+
+def test_does_not_prompt_if_a_concurrent_edit_restored_the_old_state(edited: ObjectRestoreHarness) -> None:
+    restore, prompts = restore_during_edits(edited, ["a"], user_confirms=True)
+
+    assert prompts == []
+    assert not restore.results
+    assert {planned.action for planned in restore.plan} == {ObjectAction.EQUAL}
+    assert edited.live("ConfigMap/a")["data"] == {"x": "a"}
 
 
 NAMES = ("cm", "a"), ("cm", "typo"), ("secret", "a")
-UNMET = {
-    "a namespace deleted days before": (
-        "",
-        ObjectSelector(("shop", "cart", "default")),
-        True,
-        UnmatchedSelectors(namespaces=("cart",)),
-    ),
-    "a name that fits nothing and does not live": (
-        "",
-        ObjectSelector(names=NAMES),
-        True,
-        UnmatchedSelectors(names=("cm/typo",)),
-    ),
-    "the same in a namespace": (
-        "",
-        ObjectSelector(("shop",), names=NAMES),
-        True,
-        UnmatchedSelectors(names=("cm/typo",)),
-    ),
-    "not what may not be read": ("fail forbidden get", ObjectSelector(("cart",)), True, UnmatchedSelectors()),
-    "an old state of what only lives now": (
-        "",
-        ObjectSelector(("shop", "default")),
-        False,
-        UnmatchedSelectors(namespaces=("default",)),
-    ),
-}
 
 
-@rows("orders, wanted, is_undo, unmet", UNMET)
-def test_what_was_named_and_not_found_is_told(
-    orders: str, wanted: ObjectSelector, is_undo: bool, unmet: UnmatchedSelectors
+@pytest.mark.parametrize(
+    ("selector", "is_undo", "expected"),
+    [
+        pytest.param(
+            ObjectSelector(("shop", "cart", "default")),
+            True,
+            UnmatchedSelectors(namespaces=("cart",)),
+            id="namespace deleted long ago",
+        ),
+        pytest.param(ObjectSelector(names=NAMES), True, UnmatchedSelectors(names=("cm/typo",)), id="unknown name"),
+        pytest.param(
+            ObjectSelector(("shop",), names=NAMES),
+            True,
+            UnmatchedSelectors(names=("cm/typo",)),
+            id="unknown name in a namespace",
+        ),
+        pytest.param(
+            ObjectSelector(("shop", "default")),
+            False,
+            UnmatchedSelectors(namespaces=("default",)),
+            id="namespace exists only in the live cluster",
+        ),
+    ],
+)
+def test_reports_selectors_that_match_nothing(
+    object_restore: ObjectRestoreHarness, selector: ObjectSelector, is_undo: bool, expected: UnmatchedSelectors
 ) -> None:
-    """Else a person takes the rest for all of it."""
-    world = bend(ObjectRestoreHarness(), f"make Namespace/shop; make Secret; {orders}")
+    """Otherwise, the user would mistake a partial restore for a complete restore."""
+    object_restore.create("Namespace/shop")
+    object_restore.create("Secret/a")
 
-    assert find_unmatched(MatchedObjects(tuple(CONFIGS)), wanted, server=world.server, is_undo=is_undo) == unmet
+    unmatched = find_unmatched(
+        MatchedObjects(tuple(CONFIG_MAPS)), selector, server=object_restore.server, is_undo=is_undo
+    )
+
+    assert unmatched == expected
+
+
+def test_does_not_report_an_unreadable_namespace_as_unmatched(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.create("Namespace/shop")
+    object_restore.create("Secret/a")
+    object_restore.server.fail(FORBIDDEN, call="get")
+
+    unmatched = find_unmatched(
+        MatchedObjects(tuple(CONFIG_MAPS)), ObjectSelector(("cart",)), server=object_restore.server, is_undo=True
+    )
+
+    assert unmatched == UnmatchedSelectors()
 
 
 LABELS = {"tier": "front"}
 BY_LABEL = ObjectSelector(labels=tuple(LABELS.items()))
-EVERYTHING = [
-    *(found(what, labels=LABELS) for what in ("Namespace/shop", "ConfigMap/picked", DEFINITION)),
-    *(found(what) for what in ("ConfigMap/settings", "ServiceAccount/default")),
-    owned("Pod/web-1", "ReplicaSet/web"),
-    found("Widget/w", namespace="elsewhere"),
+SNAPSHOT_OBJECTS = [
+    *(stored_object(reference, labels=LABELS) for reference in ("Namespace/shop", "ConfigMap/picked", WIDGET_CRD)),
+    *(stored_object(reference) for reference in ("ConfigMap/settings", "ServiceAccount/default")),
+    owned_object("Pod/web-1", "ReplicaSet/web"),
+    stored_object("Widget/w", namespace="elsewhere"),
 ]
 
 
-def kept_away(world: ObjectRestoreHarness, wanted: ObjectSelector, *objects: StoredObject) -> dict[str, list[str]]:
-    def find(wanted: ObjectSelector) -> MatchedObjects:
-        return MatchedObjects(tuple(filter(wanted.matches, EVERYTHING)))
+def missing_contents(
+    object_restore: ObjectRestoreHarness, selector: ObjectSelector, *objects: StoredObject
+) -> dict[str, list[str]]:
+    def find(selector: ObjectSelector) -> MatchedObjects:
+        return MatchedObjects(tuple(filter(selector.matches, SNAPSHOT_OBJECTS)))
 
-    picked = MatchedObjects(objects) if objects else find(wanted)
-    plan = plan_restore(picked, server=world.server, options=ObjectRestoreOptions())
-    missing = find_missing_contents(plan, picked, server=world.server, find=find)
-    return {name: [str(each.identity) for each in objects] for name, objects in missing.items()}
+    matched = MatchedObjects(objects) if objects else find(selector)
+    plan = plan_restore(matched, server=object_restore.server, options=ObjectRestoreOptions())
+    missing = find_missing_contents(plan, matched, server=object_restore.server, find=find)
+    return {name: [str(stored.identity) for stored in objects] for name, objects in missing.items()}
 
 
-def test_what_a_label_does_not_bring_back_with_its_namespace_or_definition_is_named(
-    world: ObjectRestoreHarness,
+def test_reports_contents_of_a_namespace_or_crd_that_a_label_selector_omits(
+    object_restore: ObjectRestoreHarness,
 ) -> None:
-    """Until it is there; not what comes by itself, or what somebody deleted in a namespace that never went."""
+    """The report excludes objects that controllers recreate, and the contents of a namespace that was never deleted."""
     missing = {"namespace/shop": ["configmap/settings"], "crd/widgets.example.com": ["widget/w"]}
-    bend(world, "serve_definitions; make Namespace/elsewhere")
-    assert kept_away(world, BY_LABEL) == missing
-    assert kept_away(world, ObjectSelector(namespaces=("shop",))) == {}
-    assert kept_away(world, ObjectSelector(names=(("ns", "shop"), ("crd", "widgets.example.com")))) == {}
+    object_restore.serve_crds()
+    object_restore.create("Namespace/elsewhere")
+    assert missing_contents(object_restore, BY_LABEL) == missing
+    assert missing_contents(object_restore, ObjectSelector(namespaces=("shop",))) == {}
+    assert (
+        missing_contents(object_restore, ObjectSelector(names=(("ns", "shop"), ("crd", "widgets.example.com")))) == {}
+    )
 
-    world.restore(*filter(BY_LABEL.matches, EVERYTHING))
-    world.serve("Widget", "widgets", is_namespaced=True)
-    same = found("Namespace/shop", uid=world.live("Namespace/shop")["metadata"]["uid"], labels=LABELS)
-    assert (kept_away(world, BY_LABEL), kept_away(world, BY_LABEL, same)) == (missing, {})
+    object_restore.restore(*filter(BY_LABEL.matches, SNAPSHOT_OBJECTS))
+    object_restore.serve("Widget", "widgets", is_namespaced=True)
+    never_deleted = stored_object(
+        "Namespace/shop", uid=object_restore.live("Namespace/shop")["metadata"]["uid"], labels=LABELS
+    )
+    assert missing_contents(object_restore, BY_LABEL) == missing
+    assert missing_contents(object_restore, BY_LABEL, never_deleted) == {}
 
-    world.restore(*EVERYTHING)
-    assert kept_away(world, BY_LABEL) == {}
+    object_restore.restore(*SNAPSHOT_OBJECTS)
+    assert missing_contents(object_restore, BY_LABEL) == {}

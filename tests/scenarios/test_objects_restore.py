@@ -1,324 +1,470 @@
-"""Restores of single objects through an API that fails or is slow: nothing is lost unsaid, nothing is made twice.
+"""Tests for object restores against a failing or slow API server.
 
-A trouble in a row is an order of `ObjectRestoreHarness`: `fail TROUBLE CALL KIND`.
+Every failure must be reported, and no object may be created twice.
 """
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from copy import deepcopy
-from functools import partial
 from threading import Barrier, Event
 from typing import Any
 
 import pytest
 
-from builders.object_restore import CONFIGS, NAMESPACE, SECRET, ObjectRestoreHarness, not_created
+from builders.object_restore import (
+    ALREADY_EXISTS,
+    CONFIG_MAPS,
+    CONNECTION_REFUSED,
+    FORBIDDEN,
+    LEADER_CHANGED,
+    NAMESPACE,
+    NO_PRIORITY_CLASS,
+    SECRET,
+    TIMEOUT,
+    WEBHOOK_DOWN,
+    ObjectRestoreHarness,
+    assert_all_created,
+    not_created,
+)
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
 from etcd_dr.domain.objects.resources import ApiResource
-from etcd_dr.errors import ApiUnreachable, Cancelled
+from etcd_dr.errors import ApiUnreachable, Cancelled, KubernetesError
 from etcd_dr.workflows.objects.restore import recheck_created
 from etcd_dr.workflows.objects.write import find_deletion_blocker
-from fakes.object_server import managed
-from fakes.objects import found, owned, owner
-from fakes.stored_objects import document_of
-from rows import bend, rows
+from fakes.object_server import FakeObjectServer, fields_v1
+from fakes.objects import owned_object, owner, stored_object
+from fakes.stored_objects import Document, document_of
 
-PRIORITY = found("PriorityClass/high", value=1000)
-POD = found("Pod/web", spec={"containers": [{"name": "web"}], "priorityClassName": "high"})
+PRIORITY_CLASS = stored_object("PriorityClass/high", value=1000)
+POD = stored_object("Pod/web", spec={"containers": [{"name": "web"}], "priorityClassName": "high"})
 OWNER_UID = "11111111-2222-3333-4444-555555555555"
-OWNER, OWNED = found("ConfigMap/a", uid=OWNER_UID), owned("Secret/b", "ConfigMap/a", OWNER_UID, type="Opaque")
-DEFINITION = "CustomResourceDefinition/widgets.example.com"
-SECONDS = 60.0
+OWNER = stored_object("ConfigMap/a", uid=OWNER_UID)
+OWNED = owned_object("Secret/b", "ConfigMap/a", OWNER_UID, type="Opaque")
+WIDGET_CRD = "CustomResourceDefinition/widgets.example.com"
+DEADLOCK_TIMEOUT_SECONDS = 60.0
 
 
-def test_deleted_namespace_comes_back_once(world: ObjectRestoreHarness) -> None:
-    assert set(world.restore(*CONFIGS, SECRET).values()) == {ObjectOutcome.CREATED}
-    written = list(world.server.written)
+def test_restoring_a_namespace_is_idempotent(object_restore: ObjectRestoreHarness) -> None:
+    assert set(object_restore.restore(*CONFIG_MAPS, SECRET).values()) == {ObjectOutcome.CREATED}
+    written = list(object_restore.server.written)
 
-    assert world.restore(*CONFIGS, SECRET) == {}
-    assert world.server.written == written
-    assert {each.action for each in world.plan(*CONFIGS, SECRET)} == {ObjectAction.EQUAL}
+    assert object_restore.restore(*CONFIG_MAPS, SECRET) == {}
+    assert object_restore.server.written == written
+    assert {planned.action for planned in object_restore.plan(*CONFIG_MAPS, SECRET)} == {ObjectAction.EQUAL}
 
 
-@rows("is_late", {"request lost": False, "answer lost": True})
-def test_api_that_vanishes_in_the_middle_is_told_and_the_rest_comes_later(
-    world: ObjectRestoreHarness, is_late: bool
-) -> None:
-    world.after_writes(2, lambda: world.fail("gone", "create", is_late=is_late))
+@pytest.mark.parametrize(
+    "loses_response", [pytest.param(False, id="request lost"), pytest.param(True, id="response lost")]
+)
+def test_restore_resumes_after_an_api_server_outage(object_restore: ObjectRestoreHarness, loses_response: bool) -> None:
+    object_restore.after_writes(
+        2, lambda: object_restore.server.fail(CONNECTION_REFUSED, call="create", loses_response=loses_response)
+    )
 
     with pytest.raises(ApiUnreachable):
-        world.restore(*CONFIGS)
-    world.server.recover()
-    made = deepcopy(world.server.objects)
-    assert 0 < len(world.names("ConfigMap")) < 3
-    world.restore(*CONFIGS)
+        object_restore.restore(*CONFIG_MAPS)
+    object_restore.server.clear_faults()
+    created = deepcopy(object_restore.server.objects)
+    assert 0 < len(object_restore.names("ConfigMap")) < 3
+    object_restore.restore(*CONFIG_MAPS)
 
-    assert world.names("ConfigMap") == ["a", "b", "c"]
-    assert {place: world.server.objects[place] for place in made} == made
+    assert object_restore.names("ConfigMap") == ["a", "b", "c"]
+    assert {key: object_restore.server.objects[key] for key in created} == created
 
 
-def test_stopped_restore_goes_on_where_it_was(world: ObjectRestoreHarness) -> None:
-    world.after_writes(2, lambda: world.cancellation.cancel("SIGINT"))
+def test_restore_resumes_after_cancellation(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.after_writes(2, lambda: object_restore.env.cancellation.cancel("SIGINT"))
 
     with pytest.raises(Cancelled):
-        world.restore(*CONFIGS)
-    assert world.names("ConfigMap") == ["a"]
-    world.cancellation = CancellationSwitch()
+        object_restore.restore(*CONFIG_MAPS)
+    assert object_restore.names("ConfigMap") == ["a"]
+    object_restore.env.cancellation = CancellationSwitch()
 
-    assert list(world.restore(*CONFIGS)) == ["configmap/b", "configmap/c"]
-    assert world.server.written == ["create Namespace", *["create ConfigMap"] * 3]
-
-
-PASSING = {
-    "the pod of a webhook may be among the restored": ("fail webhook create ConfigMap times=7", "policy.example.com"),
-    "without its class a pod is refused for good": ("fail webhook create PriorityClass times=2", "policy.example.com"),
-    "admission hears of a class a moment later": (
-        "fail no-class create Pod times=2",
-        "^waiting to restore pod/web: the API server has not registered priorityclass/high yet$",
-    ),
-    "a server says 500 while etcd elects a leader": ("fail busy get Namespace times=1", ""),
-}
+    assert list(object_restore.restore(*CONFIG_MAPS)) == ["configmap/b", "configmap/c"]
+    assert object_restore.server.written == ["create Namespace", *["create ConfigMap"] * 3]
 
 
-@rows("trouble, told", PASSING)
-def test_trouble_that_passes_is_waited_for(world: ObjectRestoreHarness, trouble: str, told: str) -> None:
-    plan = bend(world, "make Namespace/shop").plan(*CONFIGS, PRIORITY, POD)
+@pytest.mark.parametrize(
+    ("error", "kind", "times", "progress_pattern"),
+    [
+        pytest.param(WEBHOOK_DOWN, "ConfigMap", 7, "policy.example.com", id="webhook is still starting"),
+        pytest.param(WEBHOOK_DOWN, "PriorityClass", 2, "policy.example.com", id="pod waits for its PriorityClass"),
+        pytest.param(
+            NO_PRIORITY_CLASS,
+            "Pod",
+            2,
+            "^waiting to restore pod/web: the API server has not registered priorityclass/high yet$",
+            id="admission has not seen the PriorityClass yet",
+        ),
+    ],
+)
+def test_retries_a_transient_create_error(
+    object_restore: ObjectRestoreHarness, error: KubernetesError, kind: str, times: int, progress_pattern: str
+) -> None:
+    object_restore.create("Namespace/shop")
+    plan = object_restore.plan(*CONFIG_MAPS, PRIORITY_CLASS, POD)
+    object_restore.server.fail(error, call="create", kind=kind, times=times)
 
-    assert not_created(bend(world, trouble).carry_out(plan)) == ""
-    assert re.search(told, " ".join(world.told))
-    assert world.server.written.index("create PriorityClass") < world.server.written.index("create Pod")
+    results = object_restore.execute(plan)
 
-
-LASTING = {
-    "a webhook that goes on failing": ("fail webhook create ConfigMap", "waits configmap/a", "policy.example.com"),
-    "a kind that may not be written": ("fail forbidden create Secret", "failed secret/a", "^it is forbidden$"),
-    "a class that nobody brings": ("fail no-class create Pod", "failed pod/web", "^pods .* high was found$"),
-    "a faster controller": ("fail exists create ServiceAccount times=1 is_late=True", "exists serviceaccount/a", ""),
-}
-
-
-@rows("trouble, result, detail", LASTING)
-def test_trouble_of_one_object_is_named_and_the_rest_comes(trouble: str, result: str, detail: str) -> None:
-    """Only what may pass is waited for."""
-    world = bend(ObjectRestoreHarness(), trouble)
-    begun = world.clock.monotonic()
-
-    results = world.carry_out(world.plan(CONFIGS[0], SECRET, POD, found("ServiceAccount")))
-
-    assert not_created(results) == result
-    assert re.search(detail, results[result.split()[1]].detail)
-    assert (world.clock.monotonic() > begun) == bool(world.told) == result.startswith("waits")
-
-
-def test_account_that_came_with_its_namespace_gets_its_pull_secrets_and_labels(world: ObjectRestoreHarness) -> None:
-    had = {"labels": {"app": "shop"}, "imagePullSecrets": [{"name": "registry"}]}
-    world.after_writes(1, lambda: world.make("ServiceAccount/default"))
-
-    assert world.restore(found("ServiceAccount/default", **had))["serviceaccount/default"] is ObjectOutcome.EXISTS
-    live = world.live("ServiceAccount/default")
-    assert (live["metadata"]["labels"], live["imagePullSecrets"]) == (*had.values(),)
+    assert_all_created(results)
+    assert re.search(progress_pattern, " ".join(object_restore.progress_messages))
+    writes = object_restore.server.written
+    assert writes.index("create PriorityClass") < writes.index("create Pod")
 
 
-def test_namespace_that_is_still_going_is_waited_for(world: ObjectRestoreHarness) -> None:
-    plan = bend(world, "make Namespace/shop; make ConfigMap/a; delete Namespace/shop").plan(NAMESPACE, *CONFIGS)
-    world.pause = lambda _: world.server.finish("shop")
+def test_tolerates_a_read_error_during_an_etcd_leader_election(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.create("Namespace/shop")
+    plan = object_restore.plan(*CONFIG_MAPS, PRIORITY_CLASS, POD)
+    object_restore.server.fail(LEADER_CHANGED, call="get", kind="Namespace", times=1)
 
-    assert not_created(world.carry_out(plan)) == ""
-    assert world.names("ConfigMap") == ["a", "b", "c"]
+    results = object_restore.execute(plan)
 
-
-@rows("orders", {"gone": "", "still going": "make ConfigMap/a finalizers=\"['example.com/audit']\"; delete ConfigMap"})
-def test_what_is_owned_gets_the_new_uid_of_its_owner(world: ObjectRestoreHarness, orders: str) -> None:
-    """With the old one it would be collected some seconds later."""
-    plan = bend(world, f"make Namespace/shop; {orders}").plan(OWNED, OWNER)
-    world.pause = lambda _: world.server.objects.pop(("configmaps", "shop", "a"), None)
-
-    results = world.carry_out(plan)
-
-    assert not_created(results) == ""
-    assert results["configmap/a"].uid == world.live("ConfigMap/a")["metadata"]["uid"]
-    assert world.live("Secret/b")["metadata"]["ownerReferences"] == [owner("ConfigMap/a", results["configmap/a"].uid)]
+    assert_all_created(results)
+    writes = object_restore.server.written
+    assert writes.index("create PriorityClass") < writes.index("create Pod")
 
 
-def test_owner_that_may_not_be_read_is_left_out_and_told(world: ObjectRestoreHarness) -> None:
-    """It may belong to no namespace, and the person have rights in one."""
-    plan = world.plan(OWNED)
-
-    results = bend(world, "fail forbidden get ConfigMap").carry_out(plan)
-
-    assert (not_created(results), "configmap/a" in results["secret/b"].detail) == ("", True)
+MIXED_OBJECTS = (CONFIG_MAPS[0], SECRET, POD, stored_object("ServiceAccount"))
 
 
-def test_definition_whose_resources_come_back_by_themselves_is_not_waited_for(world: ObjectRestoreHarness) -> None:
-    """Their tool makes them as soon as the server takes them."""
-    world.serve_definitions()
-    world.after_writes(1, lambda: bend(world, "serve Widget widgets; make Widget namespace=None"))
-    begun = world.clock.monotonic()
+def test_object_stays_pending_if_its_webhook_keeps_failing(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.server.fail(WEBHOOK_DOWN, call="create", kind="ConfigMap")
+    start = object_restore.env.clock.monotonic()
 
-    assert list(world.restore(found(DEFINITION, spec={})).values()) == [ObjectOutcome.CREATED]
-    assert world.clock.monotonic() - begun < 1
+    results = object_restore.execute(object_restore.plan(*MIXED_OBJECTS))
 
-
-def test_definition_that_does_not_go_is_told_with_the_resource_that_holds_it(world: ObjectRestoreHarness) -> None:
-    """Its own finalizer is only the sign of that, and is never to be taken off by hand."""
-    definitions, _ = world.serve_definitions(), world.serve("Widget", "widgets")
-    live = world.make(DEFINITION, spec={}, finalizers=["customresourcecleanup.apiextensions.k8s.io"])
-    world.make("Widget", namespace="", finalizers=["example.com/hold"])
-
-    hold = find_deletion_blocker(live, definitions, world.server)
-
-    assert "example.com/hold" in hold.cause
-    assert "kubectl patch widgets.example.com a --type=json" in hold.next_step
+    assert not_created(results) == {"configmap/a": ObjectOutcome.PENDING}
+    assert "policy.example.com" in results["configmap/a"].detail
+    assert object_restore.env.clock.monotonic() > start
+    assert object_restore.progress_messages
 
 
-def test_object_that_controllers_remove_again_is_not_called_restored(world: ObjectRestoreHarness) -> None:
-    results = world.carry_out(world.plan(*CONFIGS))
-    world.delete("ConfigMap/b")
+@pytest.mark.parametrize(
+    ("error", "kind", "name"),
+    [
+        pytest.param(FORBIDDEN, "Secret", "secret/a", id="no permission"),
+        pytest.param(NO_PRIORITY_CLASS, "Pod", "pod/web", id="PriorityClass is not part of the restore"),
+    ],
+)
+def test_permanent_error_fails_one_object_without_waiting(
+    object_restore: ObjectRestoreHarness, error: KubernetesError, kind: str, name: str
+) -> None:
+    object_restore.server.fail(error, call="create", kind=kind)
+    start = object_restore.env.clock.monotonic()
 
-    seen = recheck_created(results.values(), server=world.server)
+    results = object_restore.execute(object_restore.plan(*MIXED_OBJECTS))
 
-    assert [str(each.planned.identity) for each in seen if each.outcome is ObjectOutcome.DELETED_AGAIN] == [
+    assert not_created(results) == {name: ObjectOutcome.FAILED}
+    assert results[name].detail == error.message
+    assert object_restore.env.clock.monotonic() == start
+    assert object_restore.progress_messages == []
+
+
+def test_does_not_wait_if_a_controller_creates_the_object_first(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.server.fail(ALREADY_EXISTS, call="create", kind="ServiceAccount", times=1, loses_response=True)
+    start = object_restore.env.clock.monotonic()
+
+    results = object_restore.execute(object_restore.plan(*MIXED_OBJECTS))
+
+    assert not_created(results) == {"serviceaccount/a": ObjectOutcome.EXISTS}
+    assert object_restore.env.clock.monotonic() == start
+    assert object_restore.progress_messages == []
+
+
+def test_adds_pull_secrets_and_labels_to_a_recreated_default_service_account(
+    object_restore: ObjectRestoreHarness,
+) -> None:
+    fields = {"labels": {"app": "shop"}, "imagePullSecrets": [{"name": "registry"}]}
+    object_restore.after_writes(1, lambda: object_restore.create("ServiceAccount/default"))
+
+    outcomes = object_restore.restore(stored_object("ServiceAccount/default", **fields))
+
+    assert outcomes["serviceaccount/default"] is ObjectOutcome.EXISTS
+    live = object_restore.live("ServiceAccount/default")
+    assert live["metadata"]["labels"] == fields["labels"]
+    assert live["imagePullSecrets"] == fields["imagePullSecrets"]
+
+
+def test_waits_for_a_terminating_namespace(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.create("Namespace/shop")
+    object_restore.create("ConfigMap/a")
+    object_restore.delete("Namespace/shop")
+    plan = object_restore.plan(NAMESPACE, *CONFIG_MAPS)
+    object_restore.pause = lambda _: object_restore.server.finalize_namespace("shop")
+
+    assert_all_created(object_restore.execute(plan))
+    assert object_restore.names("ConfigMap") == ["a", "b", "c"]
+
+
+def test_dependent_gets_the_new_uid_of_a_deleted_owner(object_restore: ObjectRestoreHarness) -> None:
+    """With the old UID, the garbage collector would delete the dependent within seconds."""
+    object_restore.create("Namespace/shop")
+
+    results = object_restore.execute(object_restore.plan(OWNED, OWNER))
+
+    assert_all_created(results)
+    assert results["configmap/a"].uid == object_restore.live("ConfigMap/a")["metadata"]["uid"]
+    assert object_restore.live("Secret/b")["metadata"]["ownerReferences"] == [
+        owner("ConfigMap/a", results["configmap/a"].uid)
+    ]
+
+
+def test_dependent_gets_the_new_uid_of_an_owner_that_was_still_terminating(
+    object_restore: ObjectRestoreHarness,
+) -> None:
+    object_restore.create("Namespace/shop")
+    object_restore.create("ConfigMap/a", finalizers=["example.com/audit"])
+    object_restore.delete("ConfigMap/a")
+    plan = object_restore.plan(OWNED, OWNER)
+    object_restore.pause = lambda _: object_restore.server.objects.pop(("configmaps", "shop", "a"), None)
+
+    results = object_restore.execute(plan)
+
+    assert_all_created(results)
+    assert results["configmap/a"].uid == object_restore.live("ConfigMap/a")["metadata"]["uid"]
+    assert object_restore.live("Secret/b")["metadata"]["ownerReferences"] == [
+        owner("ConfigMap/a", results["configmap/a"].uid)
+    ]
+
+
+def test_omits_and_reports_an_owner_that_cannot_be_read(object_restore: ObjectRestoreHarness) -> None:
+    """An owner may be cluster-scoped while the user has access to only one namespace."""
+    plan = object_restore.plan(OWNED)
+    object_restore.server.fail(FORBIDDEN, call="get", kind="ConfigMap")
+
+    results = object_restore.execute(plan)
+
+    assert_all_created(results)
+    assert "configmap/a" in results["secret/b"].detail
+
+
+def test_does_not_wait_for_a_crd_whose_resources_another_client_recreates(object_restore: ObjectRestoreHarness) -> None:
+    def recreate_widget() -> None:
+        object_restore.serve("Widget", "widgets")
+        object_restore.create("Widget", namespace="")
+
+    object_restore.serve_crds()
+    object_restore.after_writes(1, recreate_widget)
+    start = object_restore.env.clock.monotonic()
+
+    assert list(object_restore.restore(stored_object(WIDGET_CRD, spec={})).values()) == [ObjectOutcome.CREATED]
+    assert object_restore.env.clock.monotonic() - start < 1
+
+
+def test_reports_the_custom_resource_that_blocks_the_deletion_of_a_crd(object_restore: ObjectRestoreHarness) -> None:
+    """The CRD's own finalizer is only a symptom, and must never be removed manually."""
+    definitions = object_restore.serve_crds()
+    object_restore.serve("Widget", "widgets")
+    live = object_restore.create(WIDGET_CRD, spec={}, finalizers=["customresourcecleanup.apiextensions.k8s.io"])
+    object_restore.create("Widget", namespace="", finalizers=["example.com/hold"])
+
+    blocker = find_deletion_blocker(live, definitions, object_restore.server)
+
+    assert "example.com/hold" in blocker.cause
+    assert "kubectl patch widgets.example.com a --type=json" in blocker.next_step
+
+
+def test_reports_an_object_that_is_deleted_again_after_the_restore(object_restore: ObjectRestoreHarness) -> None:
+    results = object_restore.execute(object_restore.plan(*CONFIG_MAPS))
+    object_restore.delete("ConfigMap/b")
+
+    rechecked = recheck_created(results.values(), server=object_restore.server)
+
+    assert [str(result.planned.identity) for result in rechecked if result.outcome is ObjectOutcome.DELETED_AGAIN] == [
         "configmap/b"
     ]
 
 
-def test_results_are_told_although_the_second_look_fails(world: ObjectRestoreHarness) -> None:
-    world.after_writes(4, lambda: world.fail("busy", "get", times=1))
+def test_returns_the_results_if_the_recheck_fails(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.after_writes(4, lambda: object_restore.server.fail(LEADER_CHANGED, call="get", times=1))
 
-    assert not_created(world.carry_out(world.plan(*CONFIGS))) == ""
+    assert_all_created(object_restore.execute(object_restore.plan(*CONFIG_MAPS)))
 
 
-def test_object_whose_second_write_fails_is_still_created(world: ObjectRestoreHarness) -> None:
-    """Who manages which fields is written once the webhook answers."""
+def test_retries_the_managed_fields_patch_after_creating_an_object(object_restore: ObjectRestoreHarness) -> None:
     manager = {"manager": "argocd", "operation": "Apply", "fieldsV1": {"f:data": {}}}
-    world.fail("webhook", "merge", times=1)
+    object_restore.server.fail(WEBHOOK_DOWN, call="merge", times=1)
 
-    assert world.restore(found("ConfigMap", managedFields=[manager]))["configmap/a"] is ObjectOutcome.CREATED
-    assert world.live("ConfigMap")["metadata"]["managedFields"] == [manager]
+    assert (
+        object_restore.restore(stored_object("ConfigMap", managedFields=[manager]))["configmap/a"]
+        is ObjectOutcome.CREATED
+    )
+    assert object_restore.live("ConfigMap")["metadata"]["managedFields"] == [manager]
 
 
-class BusyWorld(ObjectRestoreHarness):
-    """Eight at a time, of which none is waited for long. `before` is given each call, and may hold it up."""
-
-    at_once, slow_seconds = 8, 0.02
+class InterceptingServer(FakeObjectServer):
+    """Logs the verb and kind of single-object requests, and lets a test block a create request."""
 
     def __init__(self) -> None:
+        self.requests: list[tuple[str, str]] = []
+        self.before_create: Callable[[str, str], object] = lambda _kind, _name: None
         super().__init__()
-        self.asked = Counter[str]()
-        self.before: Callable[[str, str], object] = lambda _call, _name: None
-        for call in ("get", "create", "merge"):
-            setattr(self.server, call, partial(self._noted, call, getattr(self.server, call)))
 
-    def _noted(self, call: str, work: Callable[..., Any], resource: ApiResource, *words: Any, **more: Any) -> Any:
-        self.asked[f"{call} {resource.kind}"] += 1
-        name = document_of(words[1])["metadata"]["name"] if call == "create" else words[1]
-        self.before(f"{call} {resource.kind}", name)
-        return work(resource, *words, **more)
+    def get(self, resource: ApiResource, namespace: str, name: str) -> Document | None:
+        self.requests.append(("get", resource.kind))
+        return super().get(resource, namespace, name)
 
-    def hold_b_until(self, has_come: Callable[[], object]) -> Event:
-        """Let the creation of the ConfigMap `b` hang, as behind a webhook, until a write has made that true."""
-        there = Event()
-        self.before = lambda call, name: there.wait(SECONDS) if (call, name) == ("create ConfigMap", "b") else None
-        self.server.after_write = lambda: there.set() if has_come() else None
-        return there
+    def merge(self, resource: ApiResource, namespace: str, name: str, change: Mapping[str, Any]) -> Document:
+        self.requests.append(("merge", resource.kind))
+        return super().merge(resource, namespace, name, change)
+
+    def create(self, resource: ApiResource, namespace: str, body: bytes, **options: Any) -> Document:
+        self.requests.append(("create", resource.kind))
+        self.before_create(resource.kind, document_of(body)["metadata"]["name"])
+        return super().create(resource, namespace, body, **options)
+
+    def block_create(self, kind: str, name: str, *, until: Callable[[], bool]) -> Event:
+        """Block the creation of an object, like a slow webhook, until another write makes `until` true."""
+        released = Event()
+
+        def block(requested_kind: str, requested_name: str) -> None:
+            if requested_kind == kind and requested_name == name:
+                released.wait(DEADLOCK_TIMEOUT_SECONDS)
+
+        self.before_create = block
+        self.after_write = lambda: released.set() if until() else None
+        return released
 
 
 @pytest.fixture
-def busy() -> BusyWorld:
-    return BusyWorld()
+def server() -> InterceptingServer:
+    return InterceptingServer()
 
 
-def test_objects_that_do_not_need_one_another_are_written_together(busy: BusyWorld) -> None:
-    """Three requests wait for each other here, which ends only if all of them are on their way."""
-    together = Barrier(3, timeout=SECONDS)
-    busy.before = lambda call, _: together.wait() if call == "create ConfigMap" else None
-
-    results = busy.carry_out(busy.plan(*CONFIGS))
-
-    assert (list(results), not_created(results)) == (["namespace/shop", *(f"configmap/{n}" for n in "abc")], "")
+@pytest.fixture
+def concurrent(server: InterceptingServer) -> ObjectRestoreHarness:
+    return ObjectRestoreHarness(server, concurrency=8, slow_seconds=0.02)
 
 
-def test_what_the_plan_saw_to_be_missing_costs_one_request(busy: BusyWorld) -> None:
-    """Who made it with one command is said in the same request, and counts as before."""
+def test_creates_independent_objects_concurrently(concurrent: ObjectRestoreHarness, server: InterceptingServer) -> None:
+    """The barrier opens only if all three requests are in flight at the same time."""
+    barrier = Barrier(3, timeout=DEADLOCK_TIMEOUT_SECONDS)
+    server.before_create = lambda kind, _: barrier.wait() if kind == "ConfigMap" else None
+
+    results = concurrent.execute(concurrent.plan(*CONFIG_MAPS))
+
+    assert list(results) == ["namespace/shop", "configmap/a", "configmap/b", "configmap/c"]
+    assert_all_created(results)
+
+
+def test_missing_object_costs_one_request(concurrent: ObjectRestoreHarness, server: InterceptingServer) -> None:
+    """If the object had a single field manager, the create request also restores that manager."""
     manager = {"manager": "kubectl-create", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1"}
-    manager["fieldsV1"] = managed({"data": {"x": "1"}})
-    plan = busy.plan(*(found(f"ConfigMap/n{n}", data={"x": "1"}, managedFields=[manager]) for n in range(20)))
-    busy.asked.clear()
+    manager["fieldsV1"] = fields_v1({"data": {"x": "1"}})
+    plan = concurrent.plan(
+        *(stored_object(f"ConfigMap/n{n}", data={"x": "1"}, managedFields=[manager]) for n in range(20))
+    )
+    server.requests.clear()
 
-    busy.carry_out(plan)
+    concurrent.execute(plan)
 
-    assert {call: times for call, times in busy.asked.items() if "ConfigMap" in call} == {"create ConfigMap": 20}
-    assert busy.live("ConfigMap/n0")["metadata"]["managedFields"] == [manager]
+    assert [verb for verb, kind in server.requests if kind == "ConfigMap"] == ["create"] * 20
+    assert concurrent.live("ConfigMap/n0")["metadata"]["managedFields"] == [manager]
 
 
-def test_slow_object_holds_up_nothing_else_and_its_webhook_is_named(busy: BusyWorld) -> None:
-    """It is answered only when all the others are there. Of three webhooks, one is asked about new ConfigMaps."""
-    asked = {"a.example.com": ["CREATE", "configmaps"], "b": ["DELETE", "configmaps"], "c": ["CREATE", "pods"]}
+def webhook(name: str, operation: str, resource: str) -> Document:
+    return {"name": name, "rules": [{"operations": [operation], "apiGroups": [""], "resources": [resource]}]}
+
+
+def test_slow_request_blocks_no_other_object_and_its_webhook_is_reported(
+    concurrent: ObjectRestoreHarness, server: InterceptingServer
+) -> None:
     webhooks = [
-        {"name": name, "rules": [{"operations": [verb], "apiGroups": [""], "resources": [plural]}]}
-        for name, (verb, plural) in asked.items()
+        webhook("a.example.com", "CREATE", "configmaps"),
+        webhook("b", "DELETE", "configmaps"),
+        webhook("c", "CREATE", "pods"),
     ]
-    policy = "admissionregistration.k8s.io/v1 ValidatingWebhookConfiguration/policy"
-    busy.serve(policy, "validatingwebhookconfigurations")
-    busy.make(policy, namespace="", webhooks=webhooks)
-    there = busy.hold_b_until(lambda: len(busy.server.objects) == 3 + 4)
+    group = "admissionregistration.k8s.io"
+    concurrent.serve("ValidatingWebhookConfiguration", "validatingwebhookconfigurations", group=group)
+    concurrent.create(
+        "ValidatingWebhookConfiguration/policy", apiVersion=f"{group}/v1", namespace="", webhooks=webhooks
+    )
+    # Wait for two namespaces, the webhook configuration and the four other restored objects.
+    released = server.block_create("ConfigMap", "b", until=lambda: len(server.objects) == 7)
 
-    results = busy.carry_out(busy.plan(*CONFIGS, SECRET, found("PersistentVolumeClaim", spec={})))
+    results = concurrent.execute(concurrent.plan(*CONFIG_MAPS, SECRET, stored_object("PersistentVolumeClaim", spec={})))
 
-    assert (not_created(results), there.is_set()) == ("", True)
-    *_, told = (each for each in busy.told if "configmap/b" in each)
-    assert ("policy/a.example.com" in told, "policy/b" in told) == (True, False)
-
-
-def test_slow_object_takes_no_time_from_those_that_wait(busy: BusyWorld) -> None:
-    """A webhook's pod needs a minute to start, while another request hangs."""
-    busy.hold_b_until(lambda: ("secrets", "shop", "a") in busy.server.objects)
-    busy.fail("webhook", "create", "Secret", times=40)
-
-    assert not_created(busy.carry_out(busy.plan(*CONFIGS, SECRET))) == ""
+    assert_all_created(results)
+    assert released.is_set()
+    messages = [message for message in concurrent.progress_messages if "configmap/b" in message]
+    assert "policy/a.example.com" in messages[-1]
+    assert "policy/b" not in messages[-1]
 
 
-UNANSWERED = {
-    "not written": ("times=1", "", 2),
-    "written all the same": ("times=1 is_late=True", "", 1),
-    "not tried for ever": ("", "waits secret/a", 3),
-}
+def test_slow_request_does_not_use_up_the_retry_time_of_other_objects(
+    concurrent: ObjectRestoreHarness, server: InterceptingServer
+) -> None:
+    """A webhook's pod needs a minute to start while another request hangs."""
+    server.block_create("ConfigMap", "b", until=lambda: ("secrets", "shop", "a") in server.objects)
+    server.fail(WEBHOOK_DOWN, call="create", kind="Secret", times=40)
+
+    assert_all_created(concurrent.execute(concurrent.plan(*CONFIG_MAPS, SECRET)))
 
 
-@rows("how, result, tries", UNANSWERED)
-def test_object_without_an_answer_is_looked_at_and_tried_again(how: str, result: str, tries: int) -> None:
-    busy = bend(BusyWorld(), f"fail slow create Secret {how}")
+@pytest.mark.parametrize(
+    ("loses_response", "attempts"),
+    [pytest.param(False, 2, id="request lost"), pytest.param(True, 1, id="response lost")],
+)
+def test_retries_after_a_timeout_only_if_the_object_is_missing(
+    concurrent: ObjectRestoreHarness, server: InterceptingServer, loses_response: bool, attempts: int
+) -> None:
+    server.fail(TIMEOUT, call="create", kind="Secret", times=1, loses_response=loses_response)
 
-    results = busy.carry_out(busy.plan(*CONFIGS, SECRET))
+    results = concurrent.execute(concurrent.plan(*CONFIG_MAPS, SECRET))
 
-    assert (not_created(results), busy.asked["create Secret"]) == (result, tries)
-    assert ("kubectl get mutatingwebhookconfigurations" in results["secret/a"].next_step) == bool(result)
-
-
-def test_slow_refusals_end_the_tries_all_the_same(busy: BusyWorld) -> None:
-    """While one of two is refused, the other one is on its way again: there is no moment without a request."""
-
-    def refuse_late(call: str, _: str) -> None:
-        assert busy.asked[call] < 50
-        if call == "create ConfigMap":
-            Event().wait(busy.slow_seconds * 2)
-
-    busy.before, busy.pause = refuse_late, lambda _: busy.clock.advance(30)
-    busy.fail("webhook", "create", "ConfigMap")
-
-    assert list(busy.restore(NAMESPACE, *CONFIGS).values()) == [ObjectOutcome.CREATED, *[ObjectOutcome.PENDING] * 3]
+    assert_all_created(results)
+    assert server.requests.count(("create", "Secret")) == attempts
+    assert "kubectl get mutatingwebhookconfigurations" not in results["secret/a"].next_step
 
 
-def test_person_who_stops_does_not_wait_for_a_server_that_hangs(busy: BusyWorld) -> None:
-    goes_on, stop = Event(), busy.cancellation.cancel
-    busy.before = lambda call, _: call == "create Secret" and (stop("SIGINT"), goes_on.wait(SECONDS))
+def test_stops_retrying_after_three_timeouts(concurrent: ObjectRestoreHarness, server: InterceptingServer) -> None:
+    server.fail(TIMEOUT, call="create", kind="Secret")
+
+    results = concurrent.execute(concurrent.plan(*CONFIG_MAPS, SECRET))
+
+    assert not_created(results) == {"secret/a": ObjectOutcome.PENDING}
+    assert server.requests.count(("create", "Secret")) == 3
+    assert "kubectl get mutatingwebhookconfigurations" in results["secret/a"].next_step
+
+
+def test_stops_retrying_even_if_a_slow_request_is_always_in_flight(
+    concurrent: ObjectRestoreHarness, server: InterceptingServer
+) -> None:
+    def delay_config_maps(kind: str, _name: str) -> None:
+        assert server.requests.count(("create", kind)) < 50, "the retries do not stop"
+        if kind == "ConfigMap":
+            Event().wait(concurrent.slow_seconds * 2)
+
+    server.before_create = delay_config_maps
+    server.fail(WEBHOOK_DOWN, call="create", kind="ConfigMap")
+    concurrent.pause = lambda _: concurrent.env.clock.advance(30)
+
+    outcomes = concurrent.restore(NAMESPACE, *CONFIG_MAPS)
+
+    assert list(outcomes.values()) == [ObjectOutcome.CREATED, *[ObjectOutcome.PENDING] * 3]
+    assert max(Counter(server.requests).values()) < 50
+
+
+def test_cancellation_does_not_wait_for_a_hung_request(
+    concurrent: ObjectRestoreHarness, server: InterceptingServer
+) -> None:
+    released = Event()
+
+    def cancel_and_hang(kind: str, _name: str) -> None:
+        if kind == "Secret":
+            concurrent.env.cancellation.cancel("SIGINT")
+            released.wait(DEADLOCK_TIMEOUT_SECONDS)
+
+    server.before_create = cancel_and_hang
 
     with pytest.raises(Cancelled):
-        busy.restore(NAMESPACE, SECRET)
+        concurrent.restore(NAMESPACE, SECRET)
 
-    assert (busy.names("Secret"), busy.told[-1]) == ([], "1 object restored before the interruption")
-    goes_on.set()
+    assert concurrent.names("Secret") == []
+    assert concurrent.progress_messages[-1] == "1 object restored before the interruption"
+    released.set()

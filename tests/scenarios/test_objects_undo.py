@@ -1,11 +1,10 @@
-"""Where an undo looks, one place after the other, and objects in the log of changes: each version with its second."""
+"""Tests for finding deleted objects in a member, in snapshots and in the change log."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from copy import deepcopy
-from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -15,7 +14,10 @@ from typing import Any
 import pytest
 
 from builders.command_line import Done
-from builders.object_restore import ObjectRestoreHarness
+from builders.object_restore import (
+    FORBIDDEN,
+    ObjectRestoreHarness,
+)
 from etcd_dr import boltdb
 from etcd_dr.domain.database import parse_record_key
 from etcd_dr.domain.objects.plan import ObjectAction
@@ -38,263 +40,345 @@ from fakes.etcd_history import EtcdHistory
 from fakes.object_server import FakeObjectServer
 from fakes.objects import entry, file_of
 from fakes.stored_objects import document_of
-from rows import bend, rows
-from scenarios.moments_world import SECOND, RecordedWorld
+from scenarios.recorded_cluster import SECOND, RecordedCluster
 
 HOUR = timedelta(hours=1)
-SHOP, SETTINGS = ObjectSelector(namespaces=("shop",)), ObjectSelector(names=(("cm", "settings"),))
+SHOP = ObjectSelector(namespaces=("shop",))
+SETTINGS = ObjectSelector(names=(("cm", "settings"),))
 
 
-def undo(wanted: ObjectSelector, places: ObjectSources, server: FakeObjectServer) -> RestoreDraft:
-    order = ObjectRestoreRequest(
-        wanted, ObjectRestoreOptions(), ClusterChoice(), has_explicit_source=False, revision=None, before_deletion=True
+def draft_undo(selector: ObjectSelector, sources: ObjectSources, server: FakeObjectServer) -> RestoreDraft:
+    request = ObjectRestoreRequest(
+        selector,
+        ObjectRestoreOptions(),
+        ClusterChoice(),
+        has_explicit_source=False,
+        revision=None,
+        before_deletion=True,
     )
-    order.check()
-    return draft_restore(order, places, server=server, warn=lambda _: None)
+    request.check()
+    return draft_restore(request, sources, server=server, warn=lambda _: None)
 
 
-def shelf(looked: list[str], **places: str) -> ObjectSources:
-    """Return places by their names, the newest first, in which the ConfigMap is `missing`, `alive` or `deleted`."""
+def history_without_settings() -> EtcdHistory:
+    history = EtcdHistory()
+    for namespace in ("default", "kube-system", "shop"):
+        history.put(*entry(f"Namespace/{namespace}", uid=f"old-{namespace}"))
+    return history
 
-    def minutes(_limit: int) -> Iterator[ObjectWindow]:
-        for name, state in places.items():
-            history, (key, value) = EtcdHistory(), entry("ConfigMap/settings", uid="old")
-            for namespace in ("default", "kube-system", "shop"):
-                history.put(*entry(f"Namespace/{namespace}", uid=f"old-{namespace}"))
-            for each in {"missing": [], "alive": [value], "deleted": [value, None]}[state]:
-                history.transact([(key, each)])
-            looked.append(name)
+
+def history_with_settings(*, deleted: bool = False) -> EtcdHistory:
+    history = history_without_settings()
+    key, value = entry("ConfigMap/settings", uid="old")
+    history.put(key, value)
+    if deleted:
+        history.delete(key)
+    return history
+
+
+def make_sources(
+    histories: dict[str, EtcdHistory], *, on_open: Callable[[str], object] = lambda _: None
+) -> ObjectSources:
+    """Return sources with the given names, newest first. All sources except `member` are snapshots."""
+
+    def open_windows(_limit: int) -> Iterator[ObjectWindow]:
+        for name, history in histories.items():
+            on_open(name)
             with boltdb.open_versions(file_of(history)) as versions:
                 yield ObjectWindow.of(OpenDatabase(versions, name), from_argument="" if name == "member" else name)
 
-    return ObjectSources(ExitStack, minutes, lambda: bool(places))
+    return ObjectSources(ExitStack, open_windows, lambda: bool(histories))
 
 
-@pytest.mark.parametrize(("member", "opened"), [("missing", ["member", "newer"]), ("deleted", ["member"])])
-def test_undo_looks_back_until_something_is_missing(member: str, opened: list[str]) -> None:
-    """The member remembers what was deleted just now; of two snapshots that have it the newer one counts."""
-    looked: list[str] = []
+@pytest.mark.parametrize(
+    ("member", "expected_sources"),
+    [
+        pytest.param(history_without_settings(), ["member", "newer"], id="only the snapshots have the object"),
+        pytest.param(history_with_settings(deleted=True), ["member"], id="member still has the deletion"),
+    ],
+)
+def test_undo_stops_at_the_newest_source_that_has_the_object(member: EtcdHistory, expected_sources: list[str]) -> None:
+    opened: list[str] = []
+    histories = {"member": member, "newer": history_with_settings(), "older": history_with_settings()}
 
-    draft = undo(SETTINGS, shelf(looked, member=member, newer="alive", older="alive"), FakeObjectServer())
+    draft = draft_undo(SETTINGS, make_sources(histories, on_open=opened.append), FakeObjectServer())
 
-    assert (draft.source, looked, draft.write_count >= 1) == (opened[-1], opened, True)
-    assert [each.action for each in draft.plan if each.stored.kind == "ConfigMap"] == [ObjectAction.CREATE]
-
-
-DELETED = {"member": "deleted"}
-REFUSED = {
-    "it is nowhere": (
-        {"member": "missing", "newer": "missing"},
-        "",
-        SnapshotNotFound,
-        "recent deletions found in member or newer",
-    ),
-    "no place is not an empty one": ({}, "", NoUsableMember, "no etcd endpoints or snapshot store configured"),
-    "the kubeconfig is another cluster's": (
-        DELETED,
-        "make Namespace/kube-system",
-        UsageError,
-        "belongs to a different cluster",
-    ),
-    "told once": (DELETED, "make Namespace/shop; fail forbidden kind=ConfigMap", ApiDenied, "1 object affected"),
-}
+    assert opened == expected_sources
+    assert draft.source == expected_sources[-1]
+    assert draft.write_count >= 1
+    assert [planned.action for planned in draft.plan if planned.stored.kind == "ConfigMap"] == [ObjectAction.CREATE]
 
 
-@rows("places, orders, error, said", REFUSED)
-def test_undo_is_refused(places: dict[str, str], orders: str, error: type[Exception], said: str) -> None:
-    with pytest.raises(error, match=said):
-        undo(SETTINGS, shelf([], **places), bend(ObjectRestoreHarness(), orders).server)
+def test_undo_fails_if_no_source_has_the_object() -> None:
+    sources = make_sources({"member": history_without_settings(), "newer": history_without_settings()})
+
+    with pytest.raises(SnapshotNotFound, match="recent deletions found in member or newer"):
+        draft_undo(SETTINGS, sources, FakeObjectServer())
 
 
-def test_all_of_a_cluster_is_not_restored_by_accident() -> None:
-    """Without a word for what is meant, only deletions are undone."""
+def test_undo_fails_if_no_source_is_configured() -> None:
+    with pytest.raises(NoUsableMember, match="no etcd endpoints or snapshot store configured"):
+        draft_undo(SETTINGS, make_sources({}), FakeObjectServer())
+
+
+def test_undo_rejects_the_kubeconfig_of_another_cluster(object_restore: ObjectRestoreHarness) -> None:
+    sources = make_sources({"member": history_with_settings(deleted=True)})
+    object_restore.create("Namespace/kube-system")  # Its UID differs from the UID in the source.
+
+    with pytest.raises(UsageError, match="belongs to a different cluster"):
+        draft_undo(SETTINGS, sources, object_restore.server)
+
+
+def test_undo_reports_missing_permissions_in_one_error(object_restore: ObjectRestoreHarness) -> None:
+    sources = make_sources({"member": history_with_settings(deleted=True)})
+    object_restore.create("Namespace/shop")
+    object_restore.server.fail(FORBIDDEN, kind="ConfigMap")
+
+    with pytest.raises(ApiDenied, match="1 object affected"):
+        draft_undo(SETTINGS, sources, object_restore.server)
+
+
+def test_restore_requires_a_selector_unless_it_undoes_deletions() -> None:
+    """This prevents restoring a whole cluster by accident."""
     with pytest.raises(UsageError, match="no objects were specified"):
         ObjectRestoreRequest(
             ObjectSelector(), ObjectRestoreOptions(), ClusterChoice(), True, revision=None, before_deletion=False
         ).check()
 
 
-class ShopWorld(RecordedWorld):
-    """A namespace with a ConfigMap that is edited twice; an hour later all of it is deleted, and two days pass."""
+class ObjectTimeline:
+    """Writes Kubernetes objects to a cluster, and records each write in its own change log segment."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        self.now = self.base.taken_at + 30 * SECOND
-        self.put("Namespace/default", "Namespace/kube-system", "Namespace/shop")
-        self.edits = [self.put("ConfigMap/settings", after=HOUR, data={"x": number}) for number in "12"]
-        self.put("ConfigMap/old")
-        self.delete("ConfigMap/old")
-        self.edits.append(self.put("ConfigMap/settings", after=HOUR, data={"x": "3"}))
-        self.before = deepcopy(self.database)
-        self.delete("ConfigMap/settings", "Namespace/shop")
-        for _ in range(12):
-            self.keep(4 * HOUR)
+    def __init__(self, cluster: RecordedCluster) -> None:
+        self.cluster = cluster
+        self.env = cluster.env
+        self.now = cluster.base.taken_at + 30 * SECOND
+        self.write_times: dict[str, list[datetime]] = {}
 
-    def put(self, *objects: str, after: timedelta = SECOND, **fields: object) -> datetime:
-        for what in objects:
-            self.keep(after, partial(self.database.put, *entry(what, uid=f"old-{what}", **fields)))
+    def put(self, *references: str, after: timedelta = SECOND, **fields: object) -> datetime:
+        for reference in references:
+            self.advance(after, partial(self.env.database.put, *entry(reference, uid=f"old-{reference}", **fields)))
+            self.write_times.setdefault(reference, []).append(self.now)
         return self.now
 
-    def delete(self, *objects: str) -> None:
-        for what in objects:
-            self.keep(SECOND, partial(self.database.delete, entry(what)[0]))
+    def delete(self, *references: str) -> None:
+        for reference in references:
+            self.advance(SECOND, partial(self.env.database.delete, entry(reference)[0]))
 
-    def keep(self, after: timedelta, write: Callable[[], object] = lambda: None) -> None:
-        """Record a write between two renewals of a Lease, which nodes make all the time."""
-        for act, passes in ((write, after), (lambda: None, timedelta())):
-            self.database.put(*entry("Lease", namespace="default", spec={"renewTime": self.now.isoformat()}))
-            act()
-            self.now += passes
-        self.log.follow(at=self.now)
-        self.log.store(until=self.now + SECOND)
+    def advance(self, duration: timedelta, write: Callable[[], object] = lambda: None) -> None:
+        """Record an optional write between two Lease renewals, which nodes make constantly."""
+        self._renew_lease()
+        write()
+        self.now += duration
+        self._renew_lease()
+        self.cluster.log.follow(at=self.now)
+        self.cluster.log.store(until=self.now + SECOND)
 
-    def snapshot(self) -> Snapshot:
-        self.clock.advance((self.now - self.clock.now()).total_seconds())
-        self.share(self.database)
-        taken = self.take().snapshot
-        self.now = taken.taken_at
-        return taken
+    def take_snapshot(self) -> Snapshot:
+        self.env.clock.advance((self.now - self.env.clock.now()).total_seconds())
+        self.env.share(self.env.database)
+        snapshot = self.env.take().snapshot
+        self.now = snapshot.taken_at
+        return snapshot
 
-    def record_anew(self) -> None:
-        """Begin a log behind a new snapshot. What was written since the last one ended is in neither."""
-        self.log = RecordedLog(self.archive, self.snapshot(), self.database, encoder=self.encoder)
-        self.keep(HOUR)
-
-    def logged(self, *members: object) -> LoggedObjects:
-        return LoggedObjects(read_change_log(self.archive), self.catalog, self.ports, *members)
-
-    def undo(self, wanted: ObjectSelector, *, latest: ObjectWindow | None = None) -> RestoreDraft:
-        """Plan an undo from the log; `latest`: a member answers first."""
-        deletions = partial(self.logged().deletions, wanted)
-        places = ObjectSources(
-            ExitStack, lambda _: (each for each in ([latest] if latest else deletions())), lambda: True
+    def restart_recording(self) -> None:
+        """Start a recording from a new snapshot. Writes since the last segment are in neither recording."""
+        self.cluster.log = RecordedLog(
+            self.env.archive, self.take_snapshot(), self.env.database, encoder=self.env.encoder
         )
-        return undo(wanted, replace(places, logged=deletions), FakeObjectServer())
+        self.advance(HOUR)
 
-    def listed(self, *words: object) -> Done:
-        return self.run("objects", "list", "--deleted", *words)
+    def _renew_lease(self) -> None:
+        self.env.database.put(*entry("Lease", namespace="default", spec={"renewTime": self.now.isoformat()}))
 
-    def gone(self, *words: object) -> dict[str, dict[str, Any]]:
-        """Return what is listed as deleted, by name."""
-        return {each["name"]: each for each in self.listed(*words, "-o", "json").document["objects"]}
+
+def create_shop(timeline: ObjectTimeline) -> None:
+    """Write three hourly versions of the ConfigMap `settings`. Delete the ConfigMap `old` after the second version."""
+    timeline.put("Namespace/default", "Namespace/kube-system", "Namespace/shop")
+    timeline.put("ConfigMap/settings", after=HOUR, data={"x": "1"})
+    timeline.put("ConfigMap/settings", after=HOUR, data={"x": "2"})
+    timeline.put("ConfigMap/old")
+    timeline.delete("ConfigMap/old")
+    timeline.put("ConfigMap/settings", after=HOUR, data={"x": "3"})
+
+
+def delete_shop_and_wait_two_days(timeline: ObjectTimeline) -> None:
+    timeline.delete("ConfigMap/settings", "Namespace/shop")
+    for _ in range(12):
+        timeline.advance(4 * HOUR)
+
+
+@pytest.fixture
+def timeline(tmp_path: Path) -> ObjectTimeline:
+    timeline = ObjectTimeline(RecordedCluster(tmp_path))
+    create_shop(timeline)
+    delete_shop_and_wait_two_days(timeline)
+    return timeline
+
+
+def logged_objects(timeline: ObjectTimeline, *members: object) -> LoggedObjects:
+    return LoggedObjects(read_change_log(timeline.env.archive), timeline.env.catalog, timeline.env.ports, *members)
+
+
+def undo_from_log(
+    timeline: ObjectTimeline, selector: ObjectSelector, *, latest: ObjectWindow | None = None
+) -> RestoreDraft:
+    """Plan an undo from the change log. `latest` is a member's recent history, which is searched first."""
+    deletions = partial(logged_objects(timeline).deletions, selector)
+
+    def open_windows(_limit: int) -> Iterator[ObjectWindow]:
+        yield from [latest] if latest else deletions()
+
+    sources = ObjectSources(ExitStack, open_windows, lambda: True, logged=deletions)
+    return draft_undo(selector, sources, FakeObjectServer())
+
+
+def list_deleted(timeline: ObjectTimeline, *arguments: object) -> Done:
+    return timeline.cluster.run("objects", "list", "--deleted", *arguments)
+
+
+def deleted_by_name(timeline: ObjectTimeline, *arguments: object) -> dict[str, dict[str, Any]]:
+    return {item["name"]: item for item in list_deleted(timeline, *arguments, "-o", "json").document["objects"]}
 
 
 SINCE = ("--since", "2026-08-01")
 
 
-def test_deletion_is_undone_days_later(world: ShopWorld) -> None:
-    """With the last state before it; what was deleted on purpose an hour earlier stays away."""
-    created = {each.stored.name: each.stored for each in world.undo(SHOP).plan if each.action is ObjectAction.CREATE}
+def test_deletion_is_undone_days_later(timeline: ObjectTimeline) -> None:
+    """The last version is restored. An object that was deleted on purpose an hour earlier is not."""
+    created = {
+        planned.stored.name: planned.stored
+        for planned in undo_from_log(timeline, SHOP).plan
+        if planned.action is ObjectAction.CREATE
+    }
 
     assert created.keys() & {"shop", "settings", "old"} == {"shop", "settings"}
     assert document_of(created["settings"].encoded())["data"] == {"x": "3"}
 
 
-def test_pod_that_went_this_minute_hides_no_older_deletion(world: ShopWorld) -> None:
-    """A CronJob's pods go all the time."""
-    world.database.compact(world.database.revision)
-    bend(world, "put Pod/tick; delete Pod/tick")
+def test_recent_pod_deletion_does_not_hide_an_older_deletion(timeline: ObjectTimeline) -> None:
+    """The pods of a CronJob are deleted constantly."""
+    timeline.env.database.compact(timeline.env.database.revision)
+    timeline.put("Pod/tick")
+    timeline.delete("Pod/tick")
 
-    with boltdb.open_versions(world.database.to_bytes()) as member:
-        for wanted in (SHOP, ObjectSelector()):
-            draft = world.undo(wanted, latest=ObjectWindow("etcd", member))
-            assert {each.stored.name for each in draft.plan} >= {"shop", "settings"}
+    with boltdb.open_versions(timeline.env.database.to_bytes()) as member:
+        for selector in (SHOP, ObjectSelector()):
+            draft = undo_from_log(timeline, selector, latest=ObjectWindow("etcd", member))
+            assert {planned.stored.name for planned in draft.plan} >= {"shop", "settings"}
 
 
-def test_deletions_are_listed_with_their_second_for_whoever_does_not_know_when(world: ShopWorld) -> None:
-    """The command below them brings back the state right before."""
-    gone, shown = world.gone(*SINCE), world.listed(*SINCE, "--trust-unsigned", world.base.id)
+def test_lists_deletions_with_their_times_and_a_restore_command(timeline: ObjectTimeline) -> None:
+    deleted = deleted_by_name(timeline, *SINCE)
+    shown = list_deleted(timeline, *SINCE, "--trust-unsigned", timeline.cluster.base.id)
 
-    resources = {name: each["resource"] for name, each in gone.items()}
+    resources = {name: item["resource"] for name, item in deleted.items()}
     assert resources == {"shop": "namespaces", "settings": "configmaps", "old": "configmaps"}
-    assert gone["shop"]["deleted_at"] > gone["settings"]["deleted_at"]
-    assert (shown.status, f"-n shop --revision {gone['settings']['revision'] - 1} --dry-run" in shown.out) == (0, True)
+    assert deleted["shop"]["deleted_at"] > deleted["settings"]["deleted_at"]
+    assert shown.status == 0
+    assert f"-n shop --revision {deleted['settings']['revision'] - 1} --dry-run" in shown.out
 
 
-def test_history_has_every_version_with_the_second_at_which_it_can_be_shown(world: ShopWorld) -> None:
-    """One snapshot is read, the one that the log begins behind."""
-    named = ("cm/settings", "-n", "shop", "-o", "json")
+def test_history_lists_every_version_with_a_time_that_show_accepts(timeline: ObjectTimeline) -> None:
+    """With `--limit 1`, only the base snapshot of the recording is read."""
+    edit_times = [format_rfc3339(time) for time in timeline.write_times["ConfigMap/settings"]]
+    arguments = ("cm/settings", "-n", "shop", "-o", "json")
 
-    newest, *versions = world.run("objects", "history", *named, "--limit", 1).document["versions"]
-    shown = world.run("objects", "show", *named, "--at", format_rfc3339(world.edits[1]))
+    newest, *versions = timeline.cluster.run("objects", "history", *arguments, "--limit", 1).document["versions"]
+    shown = timeline.cluster.run("objects", "show", *arguments, "--at", edit_times[1])
 
-    assert (newest["is_deletion"], shown.document["data"]) == (True, {"x": "2"})
-    assert [each["at"] for each in versions if not each["is_deletion"]] == [*map(format_rfc3339, world.edits[::-1])]
+    assert newest["is_deletion"]
+    assert shown.document["data"] == {"x": "2"}
+    assert [version["at"] for version in versions if not version["is_deletion"]] == edit_times[::-1]
 
 
-def test_part_of_the_log_that_vanished_is_told_and_hides_no_other_version(world: ShopWorld) -> None:
-    versions = partial(world.logged().versions, SETTINGS.without_contents(), ObjectHistory(EtcdHistory()))
+def test_missing_segment_is_reported_and_does_not_hide_other_versions(timeline: ObjectTimeline) -> None:
+    versions = partial(logged_objects(timeline).versions, SETTINGS.without_contents(), ObjectHistory(EtcdHistory()))
     second = list(versions())[2].revision
-    world.store.delete(world.key(next(each for each in world.segments if each.name.last >= second)))
-
-    left = [each.revision for each in versions()]
-
-    assert (second in left, len(left) >= 3) == (False, True)
-    assert world.events.of("changes.unreadable")
-
-
-def test_what_a_recovery_brought_back_is_not_listed_as_deleted(world: ShopWorld) -> None:
-    """It writes no events: the members have the objects again, and later the snapshot behind it."""
-    restored = world.before
-    members = SimpleNamespace(endpoints=("m1",), history=lambda *_, **__: boltdb.open_versions(restored.to_bytes()))
-    at_once = [
-        parse_record_key(each.record)
-        for each in world.logged(members).deleted_since(ObjectSelector(), world.base.taken_at)
-    ]
-    restored.revision = restored.restored_at = world.database.revision + 1_000_000
-    restored.put(b"/registry/masterleases/10.0.0.1", b"")
-    world.database = restored
-    world.record_anew()
-
-    assert at_once == [b"/registry/configmaps/shop/old"]
-    assert list(world.gone(*SINCE)) == list(world.gone("-n", "shop")) == ["old"]
-
-
-def test_only_what_did_not_come_back_with_its_namespace_is_listed(world: ShopWorld) -> None:
-    """The last deletion that counts lies in the middle of that of the namespace, which went on."""
-    world.put("Namespace/shop", "ConfigMap/settings", "Secret/token", "Pod/web-1")
-    world.put("Namespace/shop", deletionTimestamp=format_rfc3339(world.now))
-    world.delete("Secret/token", "Pod/web-1", "ConfigMap/settings", "Namespace/shop")
-    world.put("Namespace/shop", "ConfigMap/settings")
-
-    assert {name: each["is_going"] for name, each in world.gone().items()} == {"token": False, "web-1": False}
-
-
-def test_what_came_back_behind_a_snapshot_is_not_listed_from_it(world: ShopWorld) -> None:
-    """A snapshot has the minutes before it, and nothing of what was restored since."""
-    bend(world, "snapshot; put ConfigMap/settings ConfigMap/old Namespace/shop")
-
-    assert world.listed().status == SnapshotNotFound.exit_status
-
-
-def test_deletions_behind_the_end_of_the_log_are_looked_for_in_etcd(world: ShopWorld) -> None:
-    """An idle cluster adds to its log each minute only. A time to come is refused."""
-    done, future = world.listed("--since", "5s"), world.listed("--since", "2999-01-01")
-
-    assert (done.status, f"ends at {format_timestamp(world.now + SECOND)}" in done.err, " to 2026" in done.err) == (
-        0,
-        True,
-        False,
+    timeline.env.store.delete(
+        timeline.cluster.key(next(segment for segment in timeline.cluster.segments if segment.name.last >= second))
     )
-    assert f"etcd-dr objects list --store {world.directory / 'kept'} --deleted" in done.err
-    assert (future.status, "in the future" in future.err) == (UsageError.exit_status, True)
+
+    remaining = [version.revision for version in versions()]
+
+    assert second not in remaining
+    assert len(remaining) >= 3
+    assert timeline.env.events.of("changes.unreadable")
 
 
-def test_time_without_a_log_is_named_and_what_vanished_in_it_is_listed_too(world: ShopWorld) -> None:
-    """By the snapshots on both sides, with the command for the state before."""
-    bend(world, "put Namespace/shop ConfigMap/kept ConfigMap/lost ConfigMap/edited ConfigMap/back; snapshot")
-    ended, last = world.put("ConfigMap/edited", "ConfigMap/new") + SECOND, world.log.revision
+def test_objects_restored_by_a_recovery_are_not_listed_as_deleted(tmp_path: Path) -> None:
+    """A recovery produces no events. The objects reappear on the members, and later in the next snapshot."""
+    timeline = ObjectTimeline(RecordedCluster(tmp_path))
+    create_shop(timeline)
+    restored = deepcopy(timeline.env.database)
+    delete_shop_and_wait_two_days(timeline)
+    members = SimpleNamespace(endpoints=("m1",), history=lambda *_, **__: boltdb.open_versions(restored.to_bytes()))
+    deleted_keys = [
+        parse_record_key(change.record)
+        for change in logged_objects(timeline, members).deleted_since(ObjectSelector(), timeline.cluster.base.taken_at)
+    ]
+    restored.revision = restored.restored_at = timeline.env.database.revision + 1_000_000
+    restored.put(b"/registry/masterleases/10.0.0.1", b"")
+    timeline.env.database = restored
+    timeline.restart_recording()
+
+    assert deleted_keys == [b"/registry/configmaps/shop/old"]
+    assert list(deleted_by_name(timeline, *SINCE)) == list(deleted_by_name(timeline, "-n", "shop")) == ["old"]
+
+
+def test_lists_only_objects_that_were_not_recreated_with_their_namespace(timeline: ObjectTimeline) -> None:
+    """The last relevant deletion happened while the namespace was terminating."""
+    timeline.put("Namespace/shop", "ConfigMap/settings", "Secret/token", "Pod/web-1")
+    timeline.put("Namespace/shop", deletionTimestamp=format_rfc3339(timeline.now))
+    timeline.delete("Secret/token", "Pod/web-1", "ConfigMap/settings", "Namespace/shop")
+    timeline.put("Namespace/shop", "ConfigMap/settings")
+
+    assert {name: item["is_going"] for name, item in deleted_by_name(timeline).items()} == {
+        "token": False,
+        "web-1": False,
+    }
+
+
+def test_objects_recreated_after_a_snapshot_are_not_listed_as_deleted(timeline: ObjectTimeline) -> None:
+    """The snapshot contains the deletions, but not the later writes."""
+    timeline.take_snapshot()
+    timeline.put("ConfigMap/settings", "ConfigMap/old", "Namespace/shop")
+
+    assert list_deleted(timeline).status == SnapshotNotFound.exit_status
+
+
+def test_since_suggests_etcd_after_the_end_of_the_log_and_rejects_a_future_time(timeline: ObjectTimeline) -> None:
+    """An idle cluster extends its change log only once per minute."""
+    result = list_deleted(timeline, "--since", "5s")
+    future = list_deleted(timeline, "--since", "2999-01-01")
+
+    assert result.status == 0
+    assert f"ends at {format_timestamp(timeline.now + SECOND)}" in result.err
+    assert " to 2026" not in result.err
+    assert f"etcd-dr objects list --store {timeline.env.directory / 'exported'} --deleted" in result.err
+    assert future.status == UsageError.exit_status
+    assert "in the future" in future.err
+
+
+def test_reports_a_gap_in_the_log_and_the_objects_deleted_during_it(timeline: ObjectTimeline) -> None:
+    """The deletions are detected by comparing the snapshots before and after the gap."""
+    timeline.put("Namespace/shop", "ConfigMap/kept", "ConfigMap/lost", "ConfigMap/edited", "ConfigMap/back")
+    timeline.take_snapshot()
+    log_end = timeline.put("ConfigMap/edited", "ConfigMap/new") + SECOND
+    last_revision = timeline.cluster.log.revision
     for name in ("lost", "edited", "back", "new"):
-        world.database.delete(entry(f"ConfigMap/{name}")[0])
-    world.now += 3 * HOUR
-    world.record_anew()
-    gap = {"since": format_rfc3339(ended), "until": format_rfc3339(world.now - HOUR)}
-    since = ("--since", format_rfc3339(world.put("ConfigMap/back") - 10 * HOUR))
+        timeline.env.database.delete(entry(f"ConfigMap/{name}")[0])
+    timeline.now += 3 * HOUR
+    timeline.restart_recording()
+    gap = {"since": format_rfc3339(log_end), "until": format_rfc3339(timeline.now - HOUR)}
+    since = ("--since", format_rfc3339(timeline.put("ConfigMap/back") - 10 * HOUR))
 
-    listed, shown = world.listed(*since, "-o", "json"), world.listed(*since)
+    listed = list_deleted(timeline, *since, "-o", "json")
+    shown = list_deleted(timeline, *since)
 
-    between = {each["name"]: each["deleted_between"] for each in listed.document["objects"]}
+    between = {item["name"]: item["deleted_between"] for item in listed.document["objects"]}
     assert between == {name: [*gap.values()] for name in ("lost", "edited", "new")}
-    assert (listed.document["gaps"], format_timestamp(ended) in listed.err) == ([gap], True)
-    assert f"-n shop --revision {last} --dry-run" in shown.out
-    assert world.listed("--since", gap["until"], "-o", "json").document["gaps"] == []
+    assert listed.document["gaps"] == [gap]
+    assert format_timestamp(log_end) in listed.err
+    assert f"-n shop --revision {last_revision} --dry-run" in shown.out
+    assert list_deleted(timeline, "--since", gap["until"], "-o", "json").document["gaps"] == []

@@ -1,4 +1,4 @@
-"""Restored claims keep their disks and Services their addresses: neither gets new ones without a person's word."""
+"""Restored PVCs keep their volumes and restored Services keep their addresses, unless the user approves a change."""
 
 from __future__ import annotations
 
@@ -8,283 +8,397 @@ from typing import Any
 
 import pytest
 
-from builders.object_restore import ObjectRestoreHarness, not_created
+from builders.object_restore import (
+    FORBIDDEN,
+    INVALID_SPEC,
+    LEADER_CHANGED,
+    WEBHOOK_DOWN,
+    ObjectRestoreHarness,
+    assert_all_created,
+    not_created,
+)
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreReport
 from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.hints import hint_commands
-from fakes.object_server import refusal
-from fakes.objects import found, owned
-from rows import bend, rows
+from fakes.object_server import api_error
+from fakes.objects import owned_object, stored_object
 
-DISK, NAME = "PersistentVolumeClaim/data-db-0", "persistentvolumeclaim/data-db-0"
-CLAIM = found(DISK, labels={"app": "shop"}, spec={"volumeName": "v1"})
+PVC_REFERENCE = "PersistentVolumeClaim/data-db-0"
+PVC_NAME = "persistentvolumeclaim/data-db-0"
+PVC = stored_object(PVC_REFERENCE, labels={"app": "shop"}, spec={"volumeName": "v1"})
 TEMPLATES = {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}
-DATABASE = found("StatefulSet/db", spec={"replicas": 1, **TEMPLATES})
-REFERENCE = {"kind": "PersistentVolumeClaim", "namespace": "shop", "name": "data-db-0"}
+STATEFUL_SET = stored_object("StatefulSet/db", spec={"replicas": 1, **TEMPLATES})
+CLAIM_REF = {"kind": "PersistentVolumeClaim", "namespace": "shop", "name": "data-db-0"}
 
 
 @pytest.fixture
-def world() -> ObjectRestoreHarness:
-    return bend(ObjectRestoreHarness(), "make Namespace/shop")
+def shop() -> ObjectRestoreHarness:
+    """Return a harness in which the namespace `shop` exists."""
+    harness = ObjectRestoreHarness()
+    harness.create("Namespace/shop")
+    return harness
 
 
-def make_volume(world: ObjectRestoreHarness, uid: str = "old") -> None:
-    world.make("PersistentVolume/v1", spec={"claimRef": {**REFERENCE, "uid": uid, "resourceVersion": "5"}})
+def create_volume(shop: ObjectRestoreHarness, uid: str = "old") -> None:
+    shop.create("PersistentVolume/v1", spec={"claimRef": {**CLAIM_REF, "uid": uid, "resourceVersion": "5"}})
 
 
-def claim_of_volume(world: ObjectRestoreHarness) -> dict[str, str]:
-    return dict(world.live("PersistentVolume/v1")["spec"]["claimRef"])
+def volume_claim_ref(shop: ObjectRestoreHarness) -> dict[str, str]:
+    return dict(shop.live("PersistentVolume/v1")["spec"]["claimRef"])
 
 
-def test_claim_whose_volume_is_gone_waits_for_a_word(world: ObjectRestoreHarness) -> None:
-    asked = world.planned(CLAIM)
-    assert (asked.action, asked.required_approval, world.restore(CLAIM)) == (
-        ObjectAction.ASK,
-        RestoreApproval.EMPTY_VOLUMES,
-        {},
-    )
+def test_pvc_without_its_volume_requires_approval(shop: ObjectRestoreHarness) -> None:
+    unapproved = shop.plan_entry(PVC)
+    assert unapproved.action is ObjectAction.ASK
+    assert unapproved.required_approval is RestoreApproval.EMPTY_VOLUMES
+    assert shop.restore(PVC) == {}
 
-    world.restore(CLAIM, allowed=RestoreApproval.EMPTY_VOLUMES)
+    shop.restore(PVC, allowed=RestoreApproval.EMPTY_VOLUMES)
 
-    assert "volumeName" not in world.live(DISK)["spec"]
+    assert "volumeName" not in shop.live(PVC_REFERENCE)["spec"]
 
 
-def test_claim_finds_its_volume_again(world: ObjectRestoreHarness) -> None:
-    """The volume is told the claim's new uid: it would stay `Released`."""
-    make_volume(world)
+def test_rebinds_the_volume_to_the_restored_pvc(shop: ObjectRestoreHarness) -> None:
+    """Without the PVC's new UID, the volume would stay `Released`."""
+    create_volume(shop)
 
-    assert world.restore(CLAIM) == {NAME: ObjectOutcome.CREATED}
-    assert world.live(DISK)["spec"]["volumeName"] == "v1"
-    assert claim_of_volume(world) == {**REFERENCE, "uid": world.live(DISK)["metadata"]["uid"]}
-
-
-def test_claim_whose_volume_may_not_be_written_is_created_all_the_same(world: ObjectRestoreHarness) -> None:
-    make_volume(world)
-
-    assert bend(world, "fail forbidden merge").restore(CLAIM) == {NAME: ObjectOutcome.CREATED}
+    assert shop.restore(PVC) == {PVC_NAME: ObjectOutcome.CREATED}
+    assert shop.live(PVC_REFERENCE)["spec"]["volumeName"] == "v1"
+    assert volume_claim_ref(shop) == {**CLAIM_REF, "uid": shop.live(PVC_REFERENCE)["metadata"]["uid"]}
 
 
-def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(world: ObjectRestoreHarness) -> None:
-    make_volume(world)
-    plan = bend(world, "fail forbidden merge").plan(CLAIM)
+def test_creates_the_pvc_even_if_patching_its_volume_is_forbidden(shop: ObjectRestoreHarness) -> None:
+    create_volume(shop)
+    shop.server.fail(FORBIDDEN, call="merge")
 
-    result = world.carry_out(plan)[NAME]
+    assert shop.restore(PVC) == {PVC_NAME: ObjectOutcome.CREATED}
+
+
+def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(shop: ObjectRestoreHarness) -> None:
+    create_volume(shop)
+    shop.server.fail(FORBIDDEN, call="merge")
+    plan = shop.plan(PVC)
+
+    result = shop.execute(plan)[PVC_NAME]
 
     [command] = hint_commands(result.next_step)
     assert ObjectRestoreReport("here", (result.planned,), (result,)).exit_status == 0
     assert command.startswith("kubectl patch pv v1 -p ")
-    assert world.live(DISK)["metadata"]["uid"] in command
+    assert shop.live(PVC_REFERENCE)["metadata"]["uid"] in command
 
 
-def test_claim_that_waits_is_bound_and_one_that_was_changed_gets_its_old_state(world: ObjectRestoreHarness) -> None:
-    """The first needs no word, because nothing of it is changed."""
-    make_volume(world)
-    uid = world.make(DISK, spec={"volumeName": "v1"})["metadata"]["uid"]
-    world.live(DISK)["status"] = {"phase": "Lost"}
+def test_rebinds_a_lost_pvc_but_reverts_its_changes_only_on_request(shop: ObjectRestoreHarness) -> None:
+    """Rebinding needs no approval, because it does not modify the PVC."""
+    create_volume(shop)
+    uid = shop.create(PVC_REFERENCE, spec={"volumeName": "v1"})["metadata"]["uid"]
+    shop.live(PVC_REFERENCE)["status"] = {"phase": "Lost"}
 
-    assert (world.restore(CLAIM), claim_of_volume(world)["uid"]) == ({NAME: ObjectOutcome.EXISTS}, uid)
-    world.live(DISK)["status"] = {"phase": "Bound"}
-    assert (world.restore(CLAIM), world.restore(CLAIM, puts_back=True)) == ({}, {NAME: ObjectOutcome.OVERWRITTEN})
-    assert world.live(DISK)["metadata"]["labels"] == {"app": "shop"}
-
-
-def test_volume_that_gets_its_old_state_keeps_its_claim(world: ObjectRestoreHarness) -> None:
-    """Led to the claim of then it would be released, and its disk deleted."""
-    volume = found("PersistentVolume/v1", labels={"tier": "fast"}, spec={"claimRef": {**REFERENCE, "uid": "old"}})
-    make_volume(world, uid="new")
-
-    assert world.planned(volume, puts_back=True).reason.startswith("metadata.labels")
-    assert world.restore(volume, puts_back=True) == {"persistentvolume/v1": ObjectOutcome.OVERWRITTEN}
-    assert claim_of_volume(world)["uid"] == "new"
+    assert shop.restore(PVC) == {PVC_NAME: ObjectOutcome.EXISTS}
+    assert volume_claim_ref(shop)["uid"] == uid
+    shop.live(PVC_REFERENCE)["status"] = {"phase": "Bound"}
+    assert shop.restore(PVC) == {}
+    assert shop.restore(PVC, revert_changed=True) == {PVC_NAME: ObjectOutcome.OVERWRITTEN}
+    assert shop.live(PVC_REFERENCE)["metadata"]["labels"] == {"app": "shop"}
 
 
-STATEFUL = {
-    "it waits for them": ("fail webhook create PersistentVolumeClaim times=2", "", 2),
-    "a quota may be full": ("fail forbidden create PersistentVolumeClaim", f"failed {NAME}, failed statefulset/db", 0),
-}
-
-
-@rows("trouble, result, writes", STATEFUL)
-def test_stateful_set_comes_only_after_its_claims(
-    world: ObjectRestoreHarness, trouble: str, result: str, writes: int
-) -> None:
-    """It would make new ones, with empty disks, and look healthy."""
-    plan = world.plan(DATABASE, found(DISK, spec={"accessModes": ["ReadWriteOnce"]}))
-
-    assert not_created(bend(world, trouble).carry_out(plan)) == result
-    assert world.server.written == ["create PersistentVolumeClaim", "create StatefulSet"][:writes]
-
-
-OPERATED = [found("Widget", uid="u1"), owned(DISK, "Widget", spec={"volumeName": "gone"})]
-
-
-@rows("objects", {"a StatefulSet without its claims": [DATABASE], "the database of an operator": OPERATED})
-def test_nothing_starts_on_empty_volumes_without_a_word(
-    world: ObjectRestoreHarness, objects: list[StoredObject]
-) -> None:
-    world.serve("Widget", "widgets", is_namespaced=True)
-
-    asked, allowed = (world.plan(*objects, allowed=word) for word in (None, RestoreApproval.EMPTY_VOLUMES))
-
-    assert [(each.action, each.required_approval) for each in asked] == [
-        (ObjectAction.ASK, RestoreApproval.EMPTY_VOLUMES)
-    ] * len(objects)
-    assert [each.action for each in allowed] == [ObjectAction.CREATE] * len(objects)
-
-
-@rows("has_user", {"by its StatefulSet": True, "by a GitOps tool": False})
-def test_claim_that_was_made_anew_keeps_both_disks_until_a_person_decides(
-    world: ObjectRestoreHarness, has_user: bool
-) -> None:
-    """Its new disk may be empty, or have data of its own by now. The old volume would be given to any other claim."""
-    make_volume(world)
-    plan = world.plan(CLAIM)
-    made = world.make(DISK, spec={"volumeName": "new"})
-    if has_user:
-        world.make("StatefulSet/db", spec={"replicas": 2, **TEMPLATES})
-    else:
-        world.live(DISK)["status"] = {"phase": "Bound"}
-
-    result, planned = world.carry_out(plan)[NAME], world.planned(CLAIM, puts_back=True)
-
-    assert (result.outcome, result.uid, world.server.written) == (ObjectOutcome.EXISTS, made["metadata"]["uid"], [])
-    assert (planned.action, planned.next_step, planned.needs_user_action) == (
-        ObjectAction.CHANGED,
-        result.next_step,
-        True,
+def test_reverted_volume_keeps_its_current_claim_ref(shop: ObjectRestoreHarness) -> None:
+    """With the old `claimRef`, the volume would be released and its disk deleted."""
+    volume = stored_object(
+        "PersistentVolume/v1", labels={"tier": "fast"}, spec={"claimRef": {**CLAIM_REF, "uid": "old"}}
     )
+    create_volume(shop, uid="new")
+
+    assert shop.plan_entry(volume, revert_changed=True).reason.startswith("metadata.labels")
+    assert shop.restore(volume, revert_changed=True) == {"persistentvolume/v1": ObjectOutcome.OVERWRITTEN}
+    assert volume_claim_ref(shop)["uid"] == "new"
+
+
+UNBOUND_PVC = stored_object(PVC_REFERENCE, spec={"accessModes": ["ReadWriteOnce"]})
+
+
+def test_stateful_set_waits_for_its_pvcs(shop: ObjectRestoreHarness) -> None:
+    """Otherwise, it would create PVCs with empty volumes and appear healthy."""
+    plan = shop.plan(STATEFUL_SET, UNBOUND_PVC)
+    shop.server.fail(WEBHOOK_DOWN, call="create", kind="PersistentVolumeClaim", times=2)
+
+    results = shop.execute(plan)
+
+    assert_all_created(results)
+    assert shop.server.written == ["create PersistentVolumeClaim", "create StatefulSet"]
+
+
+def test_stateful_set_is_not_created_if_its_pvc_is_rejected(shop: ObjectRestoreHarness) -> None:
+    """An exhausted quota causes such a rejection."""
+    plan = shop.plan(STATEFUL_SET, UNBOUND_PVC)
+    shop.server.fail(FORBIDDEN, call="create", kind="PersistentVolumeClaim")
+
+    results = shop.execute(plan)
+
+    assert list(not_created(results).items()) == [
+        (PVC_NAME, ObjectOutcome.FAILED),
+        ("statefulset/db", ObjectOutcome.FAILED),
+    ]
+    assert shop.server.written == []
+
+
+@pytest.mark.parametrize(
+    "objects",
+    [
+        pytest.param([STATEFUL_SET], id="StatefulSet without its PVCs"),
+        pytest.param(
+            [stored_object("Widget", uid="u1"), owned_object(PVC_REFERENCE, "Widget", spec={"volumeName": "gone"})],
+            id="custom resource whose PVC lost its volume",
+        ),
+    ],
+)
+def test_starting_a_workload_on_empty_volumes_requires_approval(
+    shop: ObjectRestoreHarness, objects: list[StoredObject]
+) -> None:
+    shop.serve("Widget", "widgets", is_namespaced=True)
+
+    unapproved = shop.plan(*objects)
+    approved = shop.plan(*objects, allowed=RestoreApproval.EMPTY_VOLUMES)
+
+    assert [planned.action for planned in unapproved] == [ObjectAction.ASK] * len(objects)
+    assert {planned.required_approval for planned in unapproved} == {RestoreApproval.EMPTY_VOLUMES}
+    assert [planned.action for planned in approved] == [ObjectAction.CREATE] * len(objects)
+
+
+@pytest.mark.parametrize(
+    "has_stateful_set",
+    [pytest.param(True, id="recreated by its StatefulSet"), pytest.param(False, id="recreated by a GitOps tool")],
+)
+def test_keeps_both_volumes_of_a_recreated_pvc_until_the_user_decides(
+    shop: ObjectRestoreHarness, has_stateful_set: bool
+) -> None:
+    """The new volume may be empty or may already contain data. If freed, the old volume could bind to any other PVC."""
+    create_volume(shop)
+    plan = shop.plan(PVC)
+    recreated = shop.create(PVC_REFERENCE, spec={"volumeName": "new"})
+    if has_stateful_set:
+        shop.create("StatefulSet/db", spec={"replicas": 2, **TEMPLATES})
+    else:
+        shop.live(PVC_REFERENCE)["status"] = {"phase": "Bound"}
+
+    result = shop.execute(plan)[PVC_NAME]
+    planned = shop.plan_entry(PVC, revert_changed=True)
+
+    assert result.outcome is ObjectOutcome.EXISTS
+    assert result.uid == recreated["metadata"]["uid"]
+    assert shop.server.written == []
+    assert planned.action is ObjectAction.CHANGED
+    assert planned.next_step == result.next_step
+    assert planned.needs_user_action
     assert "kubectl patch pv v1 new" in result.next_step
     assert "kubectl delete pvc data-db-0 -n shop" in result.next_step
-    assert ("kubectl scale statefulset db -n shop --replicas=0" in result.next_step) is has_user
+    assert ("kubectl scale statefulset db -n shop --replicas=0" in result.next_step) is has_stateful_set
 
 
 def service(**spec: Any) -> StoredObject:
-    return found("Service", spec={"ports": [{"port": 80}], **spec})
+    return stored_object("Service", spec={"ports": [{"port": 80}], **spec})
 
 
 SERVICE = service(clusterIP="10.0.0.7", clusterIPs=["10.0.0.7"])
 
 
-def take(world: ObjectRestoreHarness, name: str = "thief", **spec: Any) -> None:
-    world.make(f"Service/{name}", namespace="default", spec=spec)
+def assert_requires_new_addresses(harness: ObjectRestoreHarness, stored: StoredObject) -> str:
+    """Assert that the Service is created only if new addresses are approved, and return the reason."""
+    unapproved = harness.plan_entry(stored)
+    approved = harness.plan_entry(stored, allowed=RestoreApproval.NEW_ADDRESSES)
+    assert unapproved.action is ObjectAction.ASK
+    assert unapproved.required_approval is RestoreApproval.NEW_ADDRESSES
+    assert approved.action is ObjectAction.CREATE
+    assert approved.allows_new_addresses
+    return unapproved.reason
 
 
-def ask(world: ObjectRestoreHarness, wanted: StoredObject) -> str:
-    """See that a Service waits for a word, and is planned with it; return the reason."""
-    asked, allowed = (world.planned(wanted, allowed=word) for word in (None, RestoreApproval.NEW_ADDRESSES))
-    assert (asked.action, asked.required_approval) == (ObjectAction.ASK, RestoreApproval.NEW_ADDRESSES)
-    assert (allowed.action, allowed.allows_new_addresses) == (ObjectAction.CREATE, True)
-    return asked.reason
+HEALTH_PORT = {"healthCheckNodePort": 32100}
+NODE_PORT = {"ports": [{"port": 80, "nodePort": 32100}]}
 
 
-HEALTH_PORT, NODE_PORT = {"healthCheckNodePort": 32100}, {"ports": [{"port": 80, "nodePort": 32100}]}
-TAKEN = {
-    "address": ({"clusterIP": "10.0.0.7", "clusterIPs": ["10.0.0.7"]}, {"clusterIP": "10.0.0.7"}),
-    "second address": tuple({"clusterIP": ip, "clusterIPs": [ip, "fd00::7"]} for ip in ("10.0.0.7", "10.0.0.8")),
-    "health check port": (HEALTH_PORT, HEALTH_PORT),
-    "health check port as node port": (HEALTH_PORT, NODE_PORT),
-    "node port as health check port": (NODE_PORT, HEALTH_PORT),
-}
+@pytest.mark.parametrize(
+    ("stored_spec", "other_spec"),
+    [
+        pytest.param({"clusterIP": "10.0.0.7", "clusterIPs": ["10.0.0.7"]}, {"clusterIP": "10.0.0.7"}, id="cluster IP"),
+        pytest.param(
+            {"clusterIP": "10.0.0.7", "clusterIPs": ["10.0.0.7", "fd00::7"]},
+            {"clusterIP": "10.0.0.8", "clusterIPs": ["10.0.0.8", "fd00::7"]},
+            id="second cluster IP",
+        ),
+        pytest.param(HEALTH_PORT, HEALTH_PORT, id="health check port"),
+        pytest.param(HEALTH_PORT, NODE_PORT, id="health check port used as a node port"),
+        pytest.param(NODE_PORT, HEALTH_PORT, id="node port used as a health check port"),
+    ],
+)
+def test_reports_the_service_that_uses_the_address(
+    object_restore: ObjectRestoreHarness, stored_spec: dict[str, Any], other_spec: dict[str, Any]
+) -> None:
+    object_restore.create("Service/other", namespace="default", spec=other_spec)
+
+    reason = assert_requires_new_addresses(object_restore, service(**stored_spec))
+
+    assert "default/other" in reason
 
 
-@rows("wanted, live", TAKEN)
-def test_owner_of_each_kind_of_address_is_named(wanted: dict[str, Any], live: dict[str, Any]) -> None:
-    take(world := ObjectRestoreHarness(), **live)
+@pytest.mark.parametrize(
+    "can_list", [pytest.param(True, id="detected by listing"), pytest.param(False, id="detected by a dry run")]
+)
+def test_service_with_a_conflicting_ip_gets_a_new_ip_after_approval(
+    object_restore: ObjectRestoreHarness, can_list: bool
+) -> None:
+    object_restore.create("Service/other", namespace="default", spec={"clusterIP": "10.0.0.7"})
+    if not can_list:
+        object_restore.server.fail(FORBIDDEN, call="list", kind="Service")
+    assert_requires_new_addresses(object_restore, SERVICE)
 
-    assert "default/thief" in ask(world, service(**wanted))
+    outcomes = object_restore.restore(SERVICE, allowed=RestoreApproval.NEW_ADDRESSES)
 
-
-@rows("orders", {"seen": "", "told by a dry run to who may not see it": "fail forbidden list Service"})
-def test_service_whose_address_is_taken_gets_another_one_with_a_word(orders: str) -> None:
-    take(world := bend(ObjectRestoreHarness(), orders), clusterIP="10.0.0.7")
-
-    ask(world, SERVICE)
-
-    assert world.restore(SERVICE, allowed=RestoreApproval.NEW_ADDRESSES)["service/a"] is ObjectOutcome.CREATED
-    assert world.live("Service")["spec"]["clusterIP"] != "10.0.0.7"
-
-
-# What Kubernetes says.
-REFUSALS = {
-    "range": (422, "failed to allocate IP 10.0.0.7: provided IP is not in the valid range. The range of valid IPs is"),
-    "range in 1.20": (422, "failed to allocated ip:10.96.0.7 with error:provided IP is not in the valid range."),
-    "taken": (422, "failed to allocated ip:fd00:10::63eb with error:provided IP is already allocated"),
-    "port range": (422, "spec.ports[0].nodePort: Invalid value: 20000: provided port is not in the valid range"),
-    "port": (500, "failed to allocate requested HealthCheck NodePort 32617: provided port is already allocated"),
-    "family": (422, 'spec.ipFamilies[1]: Invalid value: "IPv6": not configured on this cluster'),
-}
+    assert outcomes["service/a"] is ObjectOutcome.CREATED
+    assert object_restore.live("Service")["spec"]["clusterIP"] != "10.0.0.7"
 
 
-@rows("status, message", REFUSALS)
-def test_address_that_the_server_refuses_waits_for_a_word(status: int, message: str) -> None:
-    """In the dry run of a plan, and after it. Families are given up only where they are the trouble."""
-    chosen = {"healthCheckNodePort": 30001, "ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "RequireDualStack"}
-    wanted = service(clusterIP="10.0.0.7", clusterIPs=["10.0.0.7", "fd00::7"], **chosen)
-    plan = (world := ObjectRestoreHarness()).plan(wanted)
-    refuse = partial(world.server.fail, refusal(status, message), call="create", kind="Service")
-    refuse(times=2)
-    ask(world, wanted)
-
-    refuse(times=1)
-    refused = world.carry_out(plan)["service/a"]
-    assert (refused.outcome, refused.required_approval, world.names("Service")) == (
-        ObjectOutcome.FAILED,
-        RestoreApproval.NEW_ADDRESSES,
-        [],
-    )
-
-    refuse(times=1)
-    assert world.carry_out([replace(plan[-1], allows_new_addresses=True)])["service/a"].outcome is ObjectOutcome.CREATED
-    kept = chosen.keys() & world.live("Service")["spec"].keys()
-    assert kept == (set() if "ipFamilies" in message else {"ipFamilies", "ipFamilyPolicy"})
+FAMILY_FIELDS = {"ipFamilies", "ipFamilyPolicy"}
 
 
-def test_other_refusals_cost_no_service_its_address(world: ObjectRestoreHarness) -> None:
-    """A webhook's pod may come back, too, and a fault of the server be over a second later. No word helps the rest."""
-    plan = bend(world, "fail webhook create Service times=1").plan(SERVICE)
-    plan = tuple(replace(each, allows_new_addresses=True) for each in plan)
+# The messages are quoted from Kubernetes.
+@pytest.mark.parametrize(
+    ("status", "message", "kept_fields"),
+    [
+        pytest.param(
+            422,
+            "failed to allocate IP 10.0.0.7: provided IP is not in the valid range. The range of valid IPs is",
+            FAMILY_FIELDS,
+            id="IP out of range",
+        ),
+        pytest.param(
+            422,
+            "failed to allocated ip:10.96.0.7 with error:provided IP is not in the valid range.",
+            FAMILY_FIELDS,
+            id="IP out of range in Kubernetes 1.20",
+        ),
+        pytest.param(
+            422,
+            "failed to allocated ip:fd00:10::63eb with error:provided IP is already allocated",
+            FAMILY_FIELDS,
+            id="IP in use",
+        ),
+        pytest.param(
+            422,
+            "spec.ports[0].nodePort: Invalid value: 20000: provided port is not in the valid range",
+            FAMILY_FIELDS,
+            id="port out of range",
+        ),
+        pytest.param(
+            500,
+            "failed to allocate requested HealthCheck NodePort 32617: provided port is already allocated",
+            FAMILY_FIELDS,
+            id="port in use",
+        ),
+        pytest.param(
+            422,
+            'spec.ipFamilies[1]: Invalid value: "IPv6": not configured on this cluster',
+            set(),
+            id="unsupported IP family",
+        ),
+    ],
+)
+def test_address_rejected_by_the_server_requires_approval(
+    object_restore: ObjectRestoreHarness, status: int, message: str, kept_fields: set[str]
+) -> None:
+    fields = {"healthCheckNodePort": 30001, "ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "RequireDualStack"}
+    stored = service(clusterIP="10.0.0.7", clusterIPs=["10.0.0.7", "fd00::7"], **fields)
+    plan = object_restore.plan(stored)
+    reject_create = partial(object_restore.server.fail, api_error(status, message), call="create", kind="Service")
 
-    invalid = bend(world, "fail invalid create Service").carry_out(plan)["service/a"]
-    busy = bend(world, "server.recover; fail busy create Service times=1").carry_out(plan)["service/a"]
+    # The server rejects the dry run during planning.
+    reject_create(times=2)
+    assert_requires_new_addresses(object_restore, stored)
 
-    assert (invalid.outcome, invalid.required_approval, "spec.type" in invalid.detail) == (
-        ObjectOutcome.FAILED,
-        None,
-        True,
-    )
-    assert (busy.outcome, world.live("Service")["spec"]["clusterIP"]) == (ObjectOutcome.CREATED, "10.0.0.7")
+    # The server rejects the write, and new addresses are not approved.
+    reject_create(times=1)
+    result = object_restore.execute(plan)["service/a"]
+    assert result.outcome is ObjectOutcome.FAILED
+    assert result.required_approval is RestoreApproval.NEW_ADDRESSES
+    assert object_restore.names("Service") == []
 
-
-RANGES = {
-    "near the API's own address": ("10.96.0.1", "10.100.4.7", "create"),
-    "beyond the widest range": ("10.96.0.1", "10.112.0.7", "ask"),
-    "beyond a range that begins there": ("10.43.0.1", "10.44.0.7", "ask"),
-    "before the API's own address": ("10.96.0.1", "10.43.0.7", "ask"),
-    "of another family": ("10.96.0.1", "fd00::7", "create"),
-    "in no listed range": ("10.96.0.0/24 10.112.0.0/24", "10.43.0.7", "ask"),
-    "in the first listed range": ("10.96.0.0/24 10.112.0.0/24", "10.96.0.7", "create"),
-    "in a later listed range": ("10.96.0.0/24 10.112.0.0/24", "10.112.0.7", "create"),
-    "of a family without a listed range": ("10.96.0.0/24 10.112.0.0/24", "fd00::7", "create"),
-}
+    # The server rejects the write, and new addresses are approved.
+    reject_create(times=1)
+    result = object_restore.execute([replace(plan[-1], allows_new_addresses=True)])["service/a"]
+    assert result.outcome is ObjectOutcome.CREATED
+    assert fields.keys() & object_restore.live("Service")["spec"].keys() == kept_fields
 
 
-@rows("known, wanted, action", RANGES)
-def test_address_outside_the_range_is_known_without_a_dry_run(known: str, wanted: str, action: str) -> None:
-    """Kubernetes up to 1.21 does not look at it there, nor does 1.37. The API's own Service has the first address."""
-    world, ranges = ObjectRestoreHarness(), "networking.k8s.io/v1 ServiceCIDR"
-    if "/" in known:
-        world.serve(ranges, "servicecidrs")
-        for number, cidr in enumerate(known.split()):
-            world.make(f"{ranges}/r{number}", namespace="", spec={"cidrs": [cidr]})
-    else:
-        take(world, "kubernetes", clusterIP=known)
+def test_service_keeps_its_address_after_unrelated_errors(shop: ObjectRestoreHarness) -> None:
+    """Webhook and server errors can be transient, and a new address does not fix an invalid spec."""
+    shop.server.fail(WEBHOOK_DOWN, call="create", kind="Service", times=1)
+    plan = [replace(planned, allows_new_addresses=True) for planned in shop.plan(SERVICE)]
 
-    assert world.planned(service(clusterIP=wanted)).action == action
+    shop.server.fail(INVALID_SPEC, call="create", kind="Service")
+    invalid = shop.execute(plan)["service/a"]
+    shop.server.clear_faults()
+    shop.server.fail(LEADER_CHANGED, call="create", kind="Service", times=1)
+    retried = shop.execute(plan)["service/a"]
+
+    assert invalid.outcome is ObjectOutcome.FAILED
+    assert invalid.required_approval is None
+    assert "spec.type" in invalid.detail
+    assert retried.outcome is ObjectOutcome.CREATED
+    assert shop.live("Service")["spec"]["clusterIP"] == "10.0.0.7"
 
 
-@rows("orders", {"seen": "", "hidden": "fail forbidden list Service"})
-def test_address_of_a_service_whose_namespace_still_goes_is_its_own(world: ObjectRestoreHarness, orders: str) -> None:
-    world.restore(SERVICE)
+@pytest.mark.parametrize(
+    ("api_ip", "service_ip", "action"),
+    [
+        pytest.param("10.96.0.1", "10.100.4.7", ObjectAction.CREATE, id="near the API server IP"),
+        pytest.param("10.96.0.1", "10.112.0.7", ObjectAction.ASK, id="beyond the largest allowed range"),
+        pytest.param("10.43.0.1", "10.44.0.7", ObjectAction.ASK, id="beyond any range that starts at that IP"),
+        pytest.param("10.96.0.1", "10.43.0.7", ObjectAction.ASK, id="below the API server IP"),
+        pytest.param("10.96.0.1", "fd00::7", ObjectAction.CREATE, id="different IP family"),
+    ],
+)
+def test_infers_the_service_range_from_the_kubernetes_service(
+    object_restore: ObjectRestoreHarness, api_ip: str, service_ip: str, action: ObjectAction
+) -> None:
+    """The `kubernetes` Service has the first IP of the range.
 
-    assert bend(world, f"delete Namespace/shop; {orders}").planned(SERVICE).action is ObjectAction.CREATE
+    A dry run does not check the range in Kubernetes 1.21 and earlier, or in 1.37.
+    """
+    object_restore.create("Service/kubernetes", namespace="default", spec={"clusterIP": api_ip})
+
+    assert object_restore.plan_entry(service(clusterIP=service_ip)).action is action
+
+
+@pytest.mark.parametrize(
+    ("service_ip", "action"),
+    [
+        pytest.param("10.43.0.7", ObjectAction.ASK, id="in neither range"),
+        pytest.param("10.96.0.7", ObjectAction.CREATE, id="in the first range"),
+        pytest.param("10.112.0.7", ObjectAction.CREATE, id="in the second range"),
+        pytest.param("fd00::7", ObjectAction.CREATE, id="IP family without a range"),
+    ],
+)
+def test_checks_the_ip_against_service_cidrs(
+    object_restore: ObjectRestoreHarness, service_ip: str, action: ObjectAction
+) -> None:
+    object_restore.serve("ServiceCIDR", "servicecidrs", group="networking.k8s.io")
+    for number, cidr in enumerate(["10.96.0.0/24", "10.112.0.0/24"]):
+        object_restore.create(
+            f"ServiceCIDR/r{number}", apiVersion="networking.k8s.io/v1", namespace="", spec={"cidrs": [cidr]}
+        )
+
+    assert object_restore.plan_entry(service(clusterIP=service_ip)).action is action
+
+
+@pytest.mark.parametrize(
+    "can_list", [pytest.param(True, id="listing allowed"), pytest.param(False, id="listing forbidden")]
+)
+def test_service_in_a_terminating_namespace_does_not_conflict_with_itself(
+    shop: ObjectRestoreHarness, can_list: bool
+) -> None:
+    shop.restore(SERVICE)
+    shop.delete("Namespace/shop")
+    if not can_list:
+        shop.server.fail(FORBIDDEN, call="list", kind="Service")
+
+    assert shop.plan_entry(SERVICE).action is ObjectAction.CREATE

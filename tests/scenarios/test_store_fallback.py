@@ -33,7 +33,7 @@ from fakes.object_store import FakeObjectStore
 from fakes.restorer import FakeRestorer
 from fakes.throwaway_member import FakeMemberHost
 from fakes.toolset import GivenToolset
-from scenarios.moments_world import RecordedWorld
+from scenarios.recorded_cluster import RecordedCluster
 
 Fault = Callable[[Archive, str], None]
 
@@ -79,28 +79,28 @@ class TwoStores:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.source = RecordedWorld(directory)
+        self.source = RecordedCluster(directory)
         self.snapshot = self.source.base
         self.companion = CompanionFile(companion_name("cp1", "/etc/kubernetes/pki/ca.crt"), 0o600, b"certificate")
         self.companion_facts = store_companions(
-            self.source.archive, self.snapshot.id, GatheredFiles((self.companion,)), encoder=self.source.encoder
+            self.source.env.archive, self.snapshot.id, GatheredFiles((self.companion,)), encoder=self.source.env.encoder
         )
         self.main = self._create_store("main")
         self.offsite = self._create_store("offsite")
         self.archive = replace(self.main, copies=(self.offsite,))
-        layout = self.source.layout
+        layout = self.source.env.layout
         self.data_path = layout.data(self.snapshot.id).removeprefix(layout.root)
         self.companions_path = layout.companions(self.snapshot.id).removeprefix(layout.root)
         self.segment_paths = [segment.key(layout).removeprefix(layout.root) for segment in self.source.segments]
-        self.source.clock.advance(60)
+        self.source.env.clock.advance(60)
 
     def _create_store(self, name: str) -> Archive:
-        store = FakeObjectStore(now=self.source.clock.now, chunk_bytes=256)
-        for key in self.source.store.keys:
+        store = FakeObjectStore(now=self.source.env.clock.now, chunk_bytes=256)
+        for key in self.source.env.store.keys:
             store.plant(
-                key.replace(self.source.layout.prefix, name, 1), self.source.store.get(key, limit_bytes=1 << 20)
+                key.replace(self.source.env.layout.prefix, name, 1), self.source.env.store.get(key, limit_bytes=1 << 20)
             )
-        return Archive(store, ClusterLayout(name, "prod"), self.source.context, name=name)
+        return Archive(store, ClusterLayout(name, "prod"), self.source.env.context, name=name)
 
     def fetch(self) -> bytes:
         path = self.directory / "fetched.db"
@@ -108,7 +108,7 @@ class TwoStores:
             self.archive,
             self.snapshot.manifest,
             path,
-            decoder=self.source.decoder,
+            decoder=self.source.env.decoder,
             files=AtomicFileSink(),
             overwrite=True,
         )
@@ -117,13 +117,13 @@ class TwoStores:
     def plan_replay(self) -> ChangeReplay:
         restore_point = read_change_log(self.archive).latest([self.snapshot])
         assert restore_point is not None
-        return ChangeReplay(restore_point, self.archive, self.source.decoder)
+        return ChangeReplay(restore_point, self.archive, self.source.env.decoder)
 
     def drill(self, archive: Archive, **options: bool) -> DrillOutcome:
         dependencies = ArchiveToolset(
             given_archive=archive,
             context=archive.context,
-            decoder=self.source.decoder,
+            decoder=self.source.env.decoder,
             files=AtomicFileSink(),
             directories=LocalScratchDirectories(self.directory),
             restorer=FakeRestorer(),
@@ -132,7 +132,7 @@ class TwoStores:
         return drill_restore(self.snapshot, dependencies=dependencies, settings=DrillSection(sample_keys=5), **options)
 
     def reported_stores(self, event: str) -> list[object]:
-        return [entry.fields["store"] for entry in self.source.events.of(event)]
+        return [entry.fields["store"] for entry in self.source.env.events.of(event)]
 
 
 @pytest.fixture
@@ -158,7 +158,7 @@ def test_a_command_contacts_and_reports_an_unreachable_store_once(stores: TwoSto
     disconnect(stores.main)
 
     catalog = read_catalog(stores.archive)
-    stores.source.clock.advance(3600)
+    stores.source.env.clock.advance(3600)
     stores.fetch()
     list(stores.plan_replay())
 
@@ -171,7 +171,7 @@ def test_a_service_uses_a_store_again_after_its_outage(stores: TwoStores) -> Non
     disconnect(stores.main)
     read_catalog(stores.archive)
     stores.main.store.faults.is_gone = False
-    stores.source.clock.advance(61)
+    stores.source.env.clock.advance(61)
 
     assert read_catalog(stores.archive).stores[0].failure is None
 
@@ -202,7 +202,7 @@ def test_ignores_a_store_of_another_kubernetes_cluster_with_the_same_etcd_cluste
     delete(stores.main, "changes/")
     for store in stores.archive.per_store:
         delete(store, "snapshots/")
-        manifest = stores.source.take().snapshot.manifest
+        manifest = stores.source.env.take().snapshot.manifest
         expects = manifest.expects.replace(content=ClusterFingerprint(namespaces=(store.name,)))
         store.write(store.layout.manifest(manifest.snapshot_id), manifest.replace(expects=expects))
 
@@ -259,7 +259,9 @@ def test_reports_damage_only_if_every_store_was_read(
 def test_reads_companion_files_from_the_copy(stores: TwoStores, fault: Fault) -> None:
     fault(stores.main, stores.companions_path)
 
-    files = read_companions(stores.archive, stores.snapshot.id, stores.companion_facts, decoder=stores.source.decoder)
+    files = read_companions(
+        stores.archive, stores.snapshot.id, stores.companion_facts, decoder=stores.source.env.decoder
+    )
 
     assert files == (stores.companion,)
 
@@ -269,17 +271,20 @@ def test_replays_a_change_log_that_is_complete_in_neither_store(stores: TwoStore
     fault(stores.main, stores.segment_paths[0])
     fault(stores.offsite, stores.segment_paths[1])
 
-    assert [change.revision for change in stores.plan_replay()] == [stores.source.written, stores.source.deleted]
+    assert [change.revision for change in stores.plan_replay()] == [
+        stores.source.write_revision,
+        stores.source.delete_revision,
+    ]
 
 
 def test_replays_unmerged_segments_if_the_store_with_the_merged_segment_fails(stores: TwoStores) -> None:
-    merged = RecordedLog(stores.main, stores.snapshot, stores.source.database, encoder=stores.source.encoder)
+    merged = RecordedLog(stores.main, stores.snapshot, stores.source.env.database, encoder=stores.source.env.encoder)
     merged.follow(at=stores.source.written_at)
     merged.store(until=stores.snapshot.taken_at + timedelta(seconds=20))
     replay = stores.plan_replay()
     disconnect(stores.main)
 
-    assert [change.revision for change in replay] == [stores.source.written, stores.source.deleted]
+    assert [change.revision for change in replay] == [stores.source.write_revision, stores.source.delete_revision]
 
 
 def test_a_segment_in_an_unreachable_store_is_not_reported_as_damaged(stores: TwoStores) -> None:
@@ -290,7 +295,7 @@ def test_a_segment_in_an_unreachable_store_is_not_reported_as_damaged(stores: Tw
     with pytest.raises(StoreUnreachable) as raised:
         list(replay)
 
-    assert f"--at-revision {stores.source.written}" in raised.value.next_step
+    assert f"--at-revision {stores.source.write_revision}" in raised.value.next_step
 
 
 @pytest.mark.parametrize("fault", [corrupt, delete])

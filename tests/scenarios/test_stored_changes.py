@@ -1,19 +1,18 @@
-"""The log of changes in a store: it goes only when it is old, and no stranger changes what it covers."""
+"""Tests for the retention of a stored change log, and for its protection against untrusted writers."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise, repeat
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from builders.environment import FakeEnvironment
 from etcd_dr.config.cluster import ChangesSection
-from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
+from etcd_dr.domain.changes.change_log import ChangeLog, PreviousSegment, Segment, SegmentName
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy, RetentionReasonCode
 from etcd_dr.errors import StoreDenied, StoreError, UsageError
@@ -33,254 +32,315 @@ from fakes.object_store import FakeObjectStore
 from fakes.signers import Person
 
 NOON = moment("2026-08-20 12:00")
-MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
-ON = ChangesSection(enabled=True, keep=3 * DAY)
-FAR = 10**15
+MINUTE = timedelta(minutes=1)
+HOUR = timedelta(hours=1)
+DAY = timedelta(days=1)
+RECORDING_ENABLED = ChangesSection(enabled=True, keep=3 * DAY)
+NEXT_REVISION = int(NOON.timestamp()) + 1
+HUGE_REVISION = 10**15
 
 
-class LoggedWorld(FakeEnvironment):
-    """A snapshot every six hours, and one segment between two. A revision is a second.
+class StoredLog:
+    """A store with a snapshot every six hours until `NOON`, and one segment between consecutive snapshots.
 
-    With a directory for their keys there is an owner, who signs the segments and alone is trusted, and a stranger.
+    Revisions are Unix times in seconds. If `signer` is given, it signs the segments and is the only trusted signer.
     """
 
-    def __init__(self, directory: Path | None = None, *, days: int = 6) -> None:
-        super().__init__(directory, now=NOON)
-        self.store = FakeObjectStore(now=self.clock.now, object_lock=True)
-        self.taken = [self.plant(snapshot(NOON - number * 6 * HOUR)) for number in range(4 * days, -1, -1)]
-        self.known = self.catalog  # of before anybody was trusted by name: these snapshots are not signed
-        if directory is not None:
-            self.owner, self.stranger = Person(directory, "owner"), Person(directory, "stranger")
-            self.store.signatures = self.owner.signatures(trusting=[self.owner])
-        self.ours = [self.record(since.taken_at, until.taken_at) for since, until in pairwise(self.taken)]
+    def __init__(self, *, days: int = 6, signer: Person | None = None) -> None:
+        self.env = FakeEnvironment(now=NOON)
+        self.store = FakeObjectStore(now=self.env.clock.now, object_lock=True)
+        self.env.store = self.store
+        self.snapshots = [self.env.plant(snapshot(NOON - number * 6 * HOUR)) for number in range(4 * days, -1, -1)]
+        # The snapshots are unsigned, so read the catalog before signatures are required.
+        self._unsigned_catalog = self.env.catalog
+        if signer is not None:
+            self.store.signatures = signer.signatures(trusting=[signer])
+        self.genuine_segments = [
+            self.record(older.taken_at, newer.taken_at) for older, newer in pairwise(self.snapshots)
+        ]
 
-    def record(self, since: datetime, until: datetime, first: int = 0, last: int = 0, after: Any = None) -> Segment:
-        revisions = first or int(since.timestamp()) + 1, last or int(until.timestamp())
-        recorded, stretch = RecordedBatch(*revisions, since, until, 0, b"", "9e2fa4cf38d7116f"), self.taken[0].id
-        segment, self.named = store_segment(self.archive, stretch, recorded, encoder=FakeEncoder(), previous=after)
+    def record(
+        self,
+        since: datetime,
+        until: datetime,
+        *,
+        first: int = 0,
+        last: int = 0,
+        previous: PreviousSegment | None = None,
+    ) -> Segment:
+        """Store a segment, and set `last_link` to the `previous` value for its successor."""
+        first = first or int(since.timestamp()) + 1
+        last = last or int(until.timestamp())
+        batch = RecordedBatch(first, last, since, until, 0, b"", "9e2fa4cf38d7116f")
+        segment, self.last_link = store_segment(
+            self.env.archive, self.snapshots[0].id, batch, encoder=FakeEncoder(), previous=previous
+        )
         return segment
 
-    def forge(self, since: datetime, until: datetime, **revisions: int) -> Segment:
-        """Store a segment that the stranger signed, sound in all else."""
-        trusted, self.store.signatures = self.store.signatures, self.stranger.signatures()
-        forged = self.record(since, until, **revisions)
-        self.store.signatures = trusted
-        return forged
+    def record_as(self, signer: Person, since: datetime, until: datetime, *, first: int = 0, last: int = 0) -> Segment:
+        original = self.store.signatures
+        self.store.signatures = signer.signatures()
+        segment = self.record(since, until, first=first, last=last)
+        self.store.signatures = original
+        return segment
 
     def key(self, segment: Segment) -> str:
-        return f"{self.layout.recording(segment.recording_id)}{segment.name}"
+        return segment.key(self.env.layout)
 
-    def copy(self, segment: Segment, **place: Any) -> None:
-        self.store.plant(self.key(replace(segment, **place)), self.store.body(self.key(segment)))
+    def copy(self, source: Segment, destination: Segment) -> None:
+        self.store.plant(self.key(destination), self.store.body(self.key(source)))
 
-    def prune(self, *, changes: ChangesSection = ON, dry_run: bool = False, **policy: int) -> RetentionOutcome:
-        catalog = self.catalog if self.store.signatures is NO_SIGNATURES else self.known
-        rules = RetentionPolicy(**policy)
-        return apply_retention(self.archive, catalog, policy=rules, dry_run=dry_run, changes=changes)
+    def prune(
+        self, *, changes: ChangesSection = RECORDING_ENABLED, dry_run: bool = False, **policy: int
+    ) -> RetentionOutcome:
+        catalog = self.env.catalog if self.store.signatures is NO_SIGNATURES else self._unsigned_catalog
+        return apply_retention(
+            self.env.archive, catalog, policy=RetentionPolicy(**policy), dry_run=dry_run, changes=changes
+        )
 
-    @property
-    def segments(self) -> list[Segment]:
-        return sorted(list_changes(self.archive))
+    def list_segments(self) -> list[Segment]:
+        return sorted(list_changes(self.env.archive))
 
-    @property
-    def log(self) -> ChangeLog:
-        return read_change_log(self.archive)
-
-
-def test_the_log_and_what_it_needs_stay_for_as_long_as_is_said() -> None:
-    """A dry run tells the same, and removes nothing."""
-    world = LoggedWorld()
-
-    told = world.prune(dry_run=True, keep_last=1)
-    assert len(world.segments) == 24
-    done = world.prune(keep_last=1)
-
-    assert [(NOON - each.taken_at) / HOUR for each in world.catalog.snapshots] == [72, 66, 42, 18, 0]
-    assert RetentionReasonCode.CHANGES in {reason.code for reason in done.plan.kept[0].reasons}
-    assert (world.segments[0].name.until, told.changes) == (NOON - 3 * DAY, done.changes)
-    assert "changes.pruned" in world.events.names
+    def read(self) -> ChangeLog:
+        return read_change_log(self.env.archive)
 
 
-def test_a_log_that_is_no_longer_recorded_keeps_no_snapshots() -> None:
-    """It goes when it is old, like everything."""
-    world = LoggedWorld()
+def test_keeps_the_log_and_its_base_snapshots_for_the_configured_time() -> None:
+    log = StoredLog()
 
-    world.prune(changes=ChangesSection(keep=3 * DAY), keep_last=1)
+    dry_run = log.prune(dry_run=True, keep_last=1)
+    assert len(log.list_segments()) == 24
+    outcome = log.prune(keep_last=1)
 
-    assert [each.taken_at for each in world.catalog.snapshots] == [NOON]
-    assert world.segments[0].name.until > NOON - DAY
-
-
-def test_locked_segments_wait_and_a_missing_right_is_told() -> None:
-    """Where nothing else is to be removed here, another identity does it, and nothing is told."""
-    world = LoggedWorld()
-    oldest = world.segments[0]
-    world.store.lock(world.key(oldest), until=NOON + DAY)
-
-    assert world.prune(keep_last=100).failure is None
-    assert world.segments[0] == oldest
-
-    world.clock.advance(2 * DAY.total_seconds())
-    world.store.refuse_deletion(world.key(oldest), StoreDenied("may not delete"))
-    assert isinstance(world.prune(keep_last=100).failure, StoreDenied)
-    assert world.prune().failure is None
+    assert [(NOON - kept.taken_at) / HOUR for kept in log.env.catalog.snapshots] == [72, 66, 42, 18, 0]
+    assert RetentionReasonCode.CHANGES in {reason.code for reason in outcome.plan.kept[0].reasons}
+    assert log.list_segments()[0].name.until == NOON - 3 * DAY
+    assert dry_run.changes == outcome.changes
+    assert "changes.pruned" in log.env.events.names
 
 
-@pytest.mark.parametrize(
-    "is_sound",
-    [
-        pytest.param(True, id="both at once"),
-        pytest.param(False, id="whoever can write to the store could put a useless one there"),
-    ],
-)
-def test_small_segments_go_where_a_sound_large_one_has_the_same(is_sound: bool) -> None:
-    world = LoggedWorld()
-    young = world.segments[-8:]
-    large, other = (world.record(four[0].name.since, four[3].name.until) for four in (young[:4], young[4:]))
-    if not is_sound:
-        world.store.plant(world.key(other), b"{}\n")
+def test_log_expires_and_retains_no_snapshots_after_recording_is_disabled() -> None:
+    log = StoredLog()
 
-    world.prune(keep_last=100)
+    log.prune(changes=ChangesSection(keep=3 * DAY), keep_last=1)
 
-    left = [large, other] if is_sound else sorted([large, *young[4:], replace(other, size_bytes=3)])
-    assert [each for each in world.segments if each.name.first >= young[0].name.first] == left
+    assert [kept.taken_at for kept in log.env.catalog.snapshots] == [NOON]
+    assert log.list_segments()[0].name.until > NOON - DAY
 
 
-def test_what_shows_the_log_to_be_wrong_is_not_deleted_in_passing() -> None:
-    """That part would be believed again."""
-    world = LoggedWorld(days=1)
+def test_prune_skips_a_locked_segment_and_reports_a_denied_deletion() -> None:
+    """Without a retention policy, another identity is expected to prune, so a denied deletion is not reported."""
+    log = StoredLog()
+    oldest = log.list_segments()[0]
+    log.store.lock(log.key(oldest), until=NOON + DAY)
+
+    assert log.prune(keep_last=100).failure is None
+    assert log.list_segments()[0] == oldest
+
+    log.env.clock.advance(2 * DAY.total_seconds())
+    log.store.refuse_deletion(log.key(oldest), StoreDenied("access denied"))
+    assert isinstance(log.prune(keep_last=100).failure, StoreDenied)
+    assert log.prune().failure is None
+
+
+def test_prune_deletes_segments_that_were_merged() -> None:
+    log = StoredLog()
+    parts = log.list_segments()[-8:]
+    first = log.record(parts[0].name.since, parts[3].name.until)
+    second = log.record(parts[4].name.since, parts[7].name.until)
+
+    log.prune(keep_last=100)
+
+    remaining = [segment for segment in log.list_segments() if segment.name.first >= parts[0].name.first]
+    assert remaining == [first, second]
+
+
+def test_prune_keeps_the_parts_of_a_damaged_merged_segment() -> None:
+    """Anyone with write access to the store could upload an unusable merged segment."""
+    log = StoredLog()
+    parts = log.list_segments()[-8:]
+    intact = log.record(parts[0].name.since, parts[3].name.until)
+    damaged = log.record(parts[4].name.since, parts[7].name.until)
+    log.store.plant(log.key(damaged), b"{}\n")
+
+    log.prune(keep_last=100)
+
+    remaining = [segment for segment in log.list_segments() if segment.name.first >= parts[0].name.first]
+    assert remaining == sorted([intact, *parts[4:], replace(damaged, size_bytes=3)])
+
+
+def test_rejects_deleting_a_snapshot_that_invalidates_part_of_the_log() -> None:
+    """Without the snapshot, the invalid part would be trusted again."""
+    log = StoredLog(days=1)
+    mismatched = compared(log.snapshots[3], log.snapshots[0], agrees=False)
 
     with pytest.raises(UsageError, match="marks part of the change log as invalid"):
-        check_deletable(world.archive, compared(world.taken[3], world.taken[0], agrees=False), world.catalog)
-    check_deletable(world.archive, world.taken[3], world.catalog)
+        check_deletable(log.env.archive, mismatched, log.env.catalog)
+    check_deletable(log.env.archive, log.snapshots[3], log.env.catalog)
 
 
 @pytest.fixture
-def signed(tmp_path: Path) -> LoggedWorld:
-    return LoggedWorld(tmp_path, days=2)
+def owner(tmp_path: Path) -> Person:
+    return Person(tmp_path, "owner")
 
 
-def over_a_gap(world: LoggedWorld) -> None:
-    lost = world.ours.pop(3)
-    world.store.lose(world.key(lost))
-    world.forge(lost.name.since, lost.name.until)
+@pytest.fixture
+def attacker(tmp_path: Path) -> Person:
+    return Person(tmp_path, "attacker")
 
 
-def from_another_cluster(world: LoggedWorld) -> None:
-    world.layout = ClusterLayout(prefix="backups", cluster="staging")
-    theirs = world.record(NOON, NOON + HOUR)
-    body = world.store.body(world.key(theirs))
-    del world.layout
-    world.store.plant(world.key(theirs), body)
+@pytest.fixture
+def signed(owner: Person) -> StoredLog:
+    return StoredLog(days=2, signer=owner)
 
 
-FIRST, NEXT = NOON - 2 * DAY, int(NOON.timestamp()) + 1
+def assert_forgery_is_ignored(log: StoredLog) -> None:
+    """Assert that reading, resuming and pruning the log consider only the genuine segments."""
+    assert log.read() == ChangeLog.of(log.genuine_segments)
+    assert find_resume_point(log.env.archive, log.read()).until == NOON
+    log.prune(keep_last=100)
+    assert set(log.genuine_segments) <= set(log.list_segments())
 
 
-@pytest.mark.parametrize(
-    "forge",
-    [
-        pytest.param(over_a_gap, id="in the place of a part that was removed"),
-        pytest.param(
-            lambda w: w.store.plant(w.key(w.ours.pop(3)), b'{"version":1}\nanything'),
-            id="another object under the same name",
-        ),
-        pytest.param(lambda w: w.forge(NOON, NOON + 900 * DAY), id="into the future"),
-        pytest.param(lambda w: w.forge(FIRST, NOON, last=FAR), id="over all of ours"),
-        pytest.param(
-            lambda w: w.forge(NOON - 900 * DAY, NOON - 899 * DAY, first=1, last=FAR),
-            id="as if ours had come before the snapshots",
-        ),
-        pytest.param(
-            lambda w: w.forge(NOON, NOON + DAY, first=NEXT, last=NEXT - 1), id="a time in which nothing was written"
-        ),
-        pytest.param(lambda w: w.copy(w.ours[0], recording_id=w.taken[4].id), id="ours in another stretch"),
-        pytest.param(from_another_cluster, id="ours from another cluster"),
-        pytest.param(
-            lambda w: w.copy(w.ours[0], name=SegmentName(NEXT, FAR, NOON, NOON + DAY)),
-            id="ours under a name that says more",
-        ),
-        pytest.param(
-            lambda w: [w.forge(FIRST, NOON + number * HOUR) for number in range(1, 20)], id="each hides the ones before"
-        ),
-    ],
-)
-def test_what_no_trusted_signer_wrote_covers_nothing(signed: LoggedWorld, forge: Callable[..., object]) -> None:
-    """What was taken away is a gap, the recording goes on where ours ends, and retention removes none of ours."""
-    forge(signed)
+def test_ignores_an_untrusted_segment_that_fills_a_gap(signed: StoredLog, attacker: Person) -> None:
+    lost = signed.genuine_segments.pop(3)
+    signed.store.lose(signed.key(lost))
+    signed.record_as(attacker, lost.name.since, lost.name.until)
 
-    assert signed.log == ChangeLog.of(signed.ours)
-    assert find_resume_point(signed.archive, signed.log).until == NOON
-    signed.prune(keep_last=100)
-    assert set(signed.ours) <= set(signed.segments)
+    assert_forgery_is_ignored(signed)
 
 
-def test_each_first_line_is_read_once_and_none_where_nobody_is_trusted_by_name(signed: LoggedWorld) -> None:
-    """An operator looks at the log every few minutes. Without signatures, who can write to the bucket is believed."""
-    signed.forge(NOON, NOON + DAY)
-    first = signed.log
+def test_ignores_a_segment_that_was_overwritten(signed: StoredLog) -> None:
+    overwritten = signed.genuine_segments.pop(3)
+    signed.store.plant(signed.key(overwritten), b'{"version":1}\nanything')
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_ignores_an_untrusted_segment_that_extends_into_the_future(signed: StoredLog, attacker: Person) -> None:
+    signed.record_as(attacker, NOON, NOON + 900 * DAY)
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_ignores_an_untrusted_segment_that_spans_the_entire_log(signed: StoredLog, attacker: Person) -> None:
+    signed.record_as(attacker, NOON - 2 * DAY, NOON, last=HUGE_REVISION)
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_ignores_an_untrusted_segment_that_backdates_all_revisions(signed: StoredLog, attacker: Person) -> None:
+    signed.record_as(attacker, NOON - 900 * DAY, NOON - 899 * DAY, first=1, last=HUGE_REVISION)
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_ignores_an_untrusted_empty_segment(signed: StoredLog, attacker: Person) -> None:
+    signed.record_as(attacker, NOON, NOON + DAY, first=NEXT_REVISION, last=NEXT_REVISION - 1)
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_ignores_untrusted_segments_that_supersede_one_another(signed: StoredLog, attacker: Person) -> None:
+    for hours in range(1, 20):
+        signed.record_as(attacker, NOON - 2 * DAY, NOON + hours * HOUR)
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_ignores_a_signed_segment_copied_into_another_recording(signed: StoredLog) -> None:
+    segment = signed.genuine_segments[0]
+    signed.copy(segment, replace(segment, recording_id=signed.snapshots[4].id))
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_ignores_a_signed_segment_copied_to_a_name_with_a_larger_range(signed: StoredLog) -> None:
+    segment = signed.genuine_segments[0]
+    signed.copy(segment, replace(segment, name=SegmentName(NEXT_REVISION, HUGE_REVISION, NOON, NOON + DAY)))
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_ignores_a_signed_segment_copied_from_another_cluster(signed: StoredLog) -> None:
+    production = signed.env.layout
+    staging = ClusterLayout(prefix="backups", cluster="staging")
+    signed.env.layout = staging
+    segment = signed.record(NOON, NOON + HOUR)
+    signed.env.layout = production
+    signed.store.plant(segment.key(production), signed.store.body(segment.key(staging)))
+
+    assert_forgery_is_ignored(signed)
+
+
+def test_reads_segment_headers_once_and_only_if_signatures_are_required(signed: StoredLog, attacker: Person) -> None:
+    """The operator reads the log every few minutes. Without signatures, every writer to the bucket is trusted."""
+    signed.record_as(attacker, NOON, NOON + DAY)
+    first = signed.read()
     signed.store.calls.clear()
 
-    assert signed.log == first
+    assert signed.read() == first
     signed.store.signatures = NO_SIGNATURES
-    assert signed.log.spans[-1].until == NOON + DAY
+    assert signed.read().spans[-1].until == NOON + DAY
     assert {operation for operation, _ in signed.store.calls} == {"list"}
 
 
-def test_a_day_is_judged_by_a_few_reads(signed: LoggedWorld) -> None:
-    """Each segment names the one before. Who looks again reads some more of them, and at once one that has changed."""
+def test_verifies_a_day_of_chained_segments_with_few_requests(signed: StoredLog) -> None:
+    """Later reads verify a few more segments each, and verify a modified segment immediately."""
     previous = None
     for minute in range(0, 1440, 10):
-        signed.ours.append(signed.record(NOON + minute * MINUTE, NOON + (minute + 10) * MINUTE, after=previous))
-        previous = signed.named
+        segment = signed.record(NOON + minute * MINUTE, NOON + (minute + 10) * MINUTE, previous=previous)
+        signed.genuine_segments.append(segment)
+        previous = signed.last_link
     signed.store.calls.clear()
 
-    assert signed.log == ChangeLog.of(signed.ours)
+    assert signed.read() == ChangeLog.of(signed.genuine_segments)
     assert len(signed.store.calls) < 30
-    assert [signed.log for _ in range(6)] == [ChangeLog.of(signed.ours)] * 6
+    for _ in range(6):
+        assert signed.read() == ChangeLog.of(signed.genuine_segments)
 
-    signed.clock.advance(1)
-    key = signed.key(signed.ours[-44])
+    signed.env.clock.advance(1)
+    key = signed.key(signed.genuine_segments[-44])
     signed.store.plant(key, signed.store.body(key).replace(b"prod", b"test"))
-    assert len(signed.log.spans) == 2
+    assert len(signed.read().spans) == 2
 
 
-def test_one_that_the_store_cannot_give_hides_none_of_the_others(signed: LoggedWorld) -> None:
-    """Retention goes on, and where nothing at all can be read, that is no empty log."""
-    lost = [signed.key(signed.ours.pop(3))]
+def test_skips_an_unreadable_segment_but_fails_if_all_are_unreadable(signed: StoredLog, owner: Person) -> None:
+    unreadable = [signed.key(signed.genuine_segments.pop(3))]
 
-    def refuse(_: str, key: str) -> None:
-        if key in lost:
-            raise StoreError("lies in an archive tier", subject=key)
+    def fail_read(_: str, key: str) -> None:
+        if key in unreadable:
+            raise StoreError("the object is in an archive tier", subject=key)
 
-    signed.store.faults.on_chunk = refuse
-    assert (signed.log, signed.prune(keep_last=100).failure) == (ChangeLog.of(signed.ours), None)
+    signed.store.faults.on_chunk = fail_read
+    assert signed.read() == ChangeLog.of(signed.genuine_segments)
+    assert signed.prune(keep_last=100).failure is None
 
-    lost += map(signed.key, signed.ours)
-    signed.store.signatures = signed.owner.signatures(trusting=[signed.owner])
+    unreadable += map(signed.key, signed.genuine_segments)
+    signed.store.signatures = owner.signatures(trusting=[owner])
     with pytest.raises(StoreError, match="archive"):
-        _ = signed.log
+        signed.read()
 
 
-def test_a_name_that_a_stranger_guessed_is_ours(signed: LoggedWorld) -> None:
-    """Names can be foretold while nothing is written. What is recorded would be lost for one that is there already."""
-    guessed = signed.forge(NOON, NOON + MINUTE)
+def test_recorder_overwrites_an_untrusted_segment_with_the_same_name(signed: StoredLog, attacker: Person) -> None:
+    """Segment names are predictable while a cluster is idle, so an attacker could occupy the next name."""
+    guessed = signed.record_as(attacker, NOON, NOON + MINUTE)
 
     signed.record(NOON, NOON + MINUTE)
 
-    assert guessed in signed.segments
+    assert guessed in signed.list_segments()
 
 
-def test_a_name_at_the_end_of_time_covers_nothing() -> None:
-    """Whoever reckons with its times would fail, and with it every list of snapshots."""
-    world = LoggedWorld(days=1)
-    world.record(NOON, datetime.max.replace(tzinfo=UTC))
+def test_ignores_a_segment_that_ends_at_the_maximum_datetime() -> None:
+    """Date arithmetic on the segment would overflow and break every snapshot listing."""
+    log = StoredLog(days=1)
+    log.record(NOON, datetime.max.replace(tzinfo=UTC))
 
-    assert world.log == ChangeLog.of(world.ours)
+    assert log.read() == ChangeLog.of(log.genuine_segments)
 
 
-def test_a_folder_full_of_names_is_refused() -> None:
-    """Ten million of them would take the operator's memory, and with it the snapshots."""
+def test_rejects_a_listing_with_too_many_objects() -> None:
+    """Ten million entries would exhaust the operator's memory, which would also stop snapshots."""
 
     class Flooded(FakeObjectStore):
         def list(self, prefix: str) -> Iterator[StoreEntry]:

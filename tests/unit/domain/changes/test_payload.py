@@ -1,4 +1,4 @@
-"""What is cut out of a payload is what etcd stores and what it is compared by; where it is none, that is said early."""
+"""Tests for parsing and fingerprinting the payload of a change log segment."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SALT = 103
 EVENTS = st.tuples(st.booleans(), st.binary(min_size=1, max_size=300), st.binary(max_size=300))
 REVISIONS = st.lists(st.tuples(st.lists(EVENTS, min_size=1, max_size=4), st.booleans()), min_size=1, max_size=8)
 Revisions = list[tuple[list[tuple[bool, bytes, bytes]], bool]]
-"""The events of each, as whether it deletes, key and value; and whether a lease stands before it."""
+"""For every revision: its events as (is_deletion, key, value), and whether a lease record precedes it."""
 
 
 def payload_of(revisions: Revisions) -> bytes:
@@ -26,14 +26,17 @@ def payload_of(revisions: Revisions) -> bytes:
     for number, (events, has_lease) in enumerate(revisions):
         if has_lease:
             writer.add_lease(number + 1, 3600)
-        sent = [message(_1=[1] * gone, _2=message(_1=key, _3=70, _5=[] if gone else v)) for gone, key, v in events]
-        writer.add_revision(sent, received_ms=1 + number // 3)
+        encoded = [
+            message(_1=[1] * is_deletion, _2=message(_1=key, _3=70, _5=[] if is_deletion else value))
+            for is_deletion, key, value in events
+        ]
+        writer.add_revision(encoded, received_ms=1 + number // 3)
     return writer.payload()
 
 
 @given(REVISIONS)
-def test_places_and_records_are_as_etcd_stores_them(revisions: Revisions) -> None:
-    """A deletion has the key alone; a transaction is one revision with several changes."""
+def test_parsed_keys_and_records_match_the_etcd_storage_format(revisions: Revisions) -> None:
+    """A deletion record contains only the key. A transaction is one revision with several changes."""
     expected = []
     for revision, (events, _) in enumerate(revisions, start=50):
         for sub, (is_deletion, key, value) in enumerate(events):
@@ -42,11 +45,12 @@ def test_places_and_records_are_as_etcd_stores_them(revisions: Revisions) -> Non
 
     changes = parse_payload(payload_of(revisions), 50)
 
-    assert (list(changes.pieces), changes.next_revision) == (expected, 50 + len(revisions))
+    assert list(changes.pieces) == expected
+    assert changes.next_revision == 50 + len(revisions)
 
 
-def test_empty_events_are_refused_before_they_cost_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two bytes each would be lists of many times the payload."""
+def test_rejects_empty_events_before_allocating_memory_for_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Parsing two-byte events into lists would take many times the size of the payload."""
     monkeypatch.setattr("etcd_dr.domain.changes.payload._BATCH_BYTES", 1 << 15)
     payload = b"\x5a\x00" * (8 << 15)
 
@@ -67,55 +71,62 @@ ONE_EVENT = message(_11=message(_2=message(_1="k")))
     [
         pytest.param(b"\x5a" + b"\xff" * 9 + b"\x01", id="an event of 2^64 bytes"),
         pytest.param(b"\x5a", id="an event without a length"),
-        pytest.param(message(_102=2) + ONE_EVENT, id="one event of two"),
-        pytest.param(message(_102=2) + ONE_EVENT + message(_102=2) + ONE_EVENT * 2, id="a revision within another"),
-        pytest.param(message(_102=1 << 63) + ONE_EVENT, id="one event of 2^63"),
+        pytest.param(message(_102=2) + ONE_EVENT, id="revision with one of two events"),
+        pytest.param(message(_102=2) + ONE_EVENT + message(_102=2) + ONE_EVENT * 2, id="nested revision"),
+        pytest.param(message(_102=1 << 63) + ONE_EVENT, id="revision with one of 2^63 events"),
     ],
 )
-def test_what_does_not_end_is_refused(payload: bytes) -> None:
+def test_rejects_an_incomplete_payload(payload: bytes) -> None:
     with pytest.raises(MalformedProtobuf):
         parse_payload(payload, 1)
 
 
 @given(REVISIONS, st.binary(max_size=16), st.lists(st.binary(min_size=1, max_size=2), min_size=1, max_size=2))
-def test_every_change_with_one_of_the_words_is_found(revisions: Revisions, salt: bytes, words: list[bytes]) -> None:
-    """Also behind a salt, or a length, that happens to look like a word."""
+def test_search_finds_every_change_that_contains_a_pattern(
+    revisions: Revisions, salt: bytes, patterns: list[bytes]
+) -> None:
+    """A salt or a length prefix that happens to match must not hide the next change."""
     changes = parse_payload(encode_field(SALT, salt) + payload_of(revisions), 50)
 
-    having = {(each.revision, each.sub, each.record) for each in changes.containing(words)}
+    matches = {(change.revision, change.sub, change.record) for change in changes.containing(patterns)}
 
-    assert {(c.revision, c.sub, c.record) for c in changes if any(word in c.record for word in words)} <= having
+    assert {
+        (change.revision, change.sub, change.record)
+        for change in changes
+        if any(pattern in change.record for pattern in patterns)
+    } <= matches
 
 
 @given(REVISIONS, REVISIONS)
-def test_the_quick_reader_finds_what_the_other_one_finds(one: Revisions, two: Revisions) -> None:
-    """In each segment, and in neighbours that were joined."""
-    payloads = payload_of(one), payload_of(two)
+def test_fingerprints_of_merged_blocks_match_the_full_parser(earlier: Revisions, later: Revisions) -> None:
+    payloads = payload_of(earlier), payload_of(later)
     changes = list(parse_payload(b"".join(payloads), 50))
 
     first = FingerprintBlock.of(payloads[0], 50)
-    both = merge_blocks([first, FingerprintBlock.of(payloads[1], first.last + 1)])
+    merged = merge_blocks([first, FingerprintBlock.of(payloads[1], first.last + 1)])
 
-    places = (both.rows[:, POSITION_COLUMN] + (both.first << 39)).tolist()
-    assert places == [each.revision << 39 | each.sub << 1 | each.is_deletion for each in changes]
-    assert both.rows[:, RECORD_COLUMN].tolist() == [hash(each.record) for each in changes]
-    assert (both.first, both.last) == (50, changes[-1].revision)
+    positions = (merged.rows[:, POSITION_COLUMN] + (merged.first << 39)).tolist()
+    assert positions == [change.revision << 39 | change.sub << 1 | change.is_deletion for change in changes]
+    assert merged.rows[:, RECORD_COLUMN].tolist() == [hash(change.record) for change in changes]
+    assert merged.first == 50
+    assert merged.last == changes[-1].revision
 
 
 @given(REVISIONS, st.data())
-def test_what_is_cut_off_or_changed_never_does_more_than_not_parse(revisions: Revisions, data: st.DataObject) -> None:
-    """Bytes of any kind end in records or in Malformed."""
+def test_corrupted_payload_either_parses_or_raises_malformed_protobuf(
+    revisions: Revisions, data: st.DataObject
+) -> None:
     payload = bytearray(payload_of(revisions))
     payload[data.draw(st.integers(0, len(payload) - 1))] = data.draw(st.integers(0, 255))
-    bent = bytes(payload[: data.draw(st.integers(0, len(payload)))])
+    corrupted = bytes(payload[: data.draw(st.integers(0, len(payload)))])
 
     with suppress(MalformedProtobuf):
-        assert FingerprintBlock.of(bent, 50).first == 50
+        assert FingerprintBlock.of(corrupted, 50).first == 50
 
 
-def test_a_payload_that_ends_within_a_revision_is_refused() -> None:
+def test_fingerprinting_rejects_a_payload_truncated_within_a_revision() -> None:
     """Only complete revisions are compared."""
-    whole = payload_of([([(False, b"a", b"b"), (True, b"a", b"")], False)])
+    payload = payload_of([([(False, b"a", b"b"), (True, b"a", b"")], False)])
 
     with pytest.raises(MalformedProtobuf, match="in the middle of a revision"):
-        FingerprintBlock.of(whole[: whole.rindex(b"\x5a")], 50)
+        FingerprintBlock.of(payload[: payload.rindex(b"\x5a")], 50)

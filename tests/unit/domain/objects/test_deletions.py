@@ -1,12 +1,8 @@
-"""What vanished: in the last minutes with its last good state, between two snapshots by count, and what does not go.
-
-A story is what was written, from revision 1 on. Each word is an object of OBJECTS with what happened to it: `+` made,
-`~` written, `!` asked to go, `-` deleted. Behind `@` stand the seconds after MORNING that the write tells.
-"""
+"""Tests for detecting recent deletions, comparing object counts and diagnosing stuck deletions."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import timedelta
 
 import pytest
@@ -34,96 +30,223 @@ from fakes.clock import MORNING
 from fakes.etcd_history import key_value
 from fakes.objects import document, entry
 
-OBJECTS = {
-    "cm": "ConfigMap",
-    "other": "ConfigMap/b",
-    "ns": "Namespace/shop",
-    "crd": "CustomResourceDefinition/widgets.example.com",
-    "widget": "Widget",
-    "lease": "Lease",
-    "event": "Event",
-    "party": "example.com/v1 Event",
-}
+CONFIG_MAP = "ConfigMap/a"
+NAMESPACE = "Namespace/shop"
+CRD = "CustomResourceDefinition/widgets.example.com"
 
 
-def recent(story: str) -> RecentDeletions:
-    written = []
-    for revision, word in enumerate(story.split(), start=1):
-        verb, (name, is_timed, seconds) = word[0], word[1:].partition("@")
-        at = f"{MORNING + timedelta(seconds=int(seconds or 0)):%Y-%m-%dT%H:%M:%SZ}"
-        told = {"!": {"deletionTimestamp": at}, "+": {"creationTimestamp": at}, "~": {"spec": {"renewTime": at}}}
-        key, value = entry(OBJECTS[name], **(told[verb] if is_timed or verb == "!" else {}))
-        version = KeyVersion(key, revision, value, revision, 1 if verb == "+" else 2)
-        written.append(KeyVersion(key, revision, None) if verb == "-" else version)
-    return find_recent_deletions(reversed(written))
+def timestamp(seconds: int) -> str:
+    return f"{MORNING + timedelta(seconds=seconds):%Y-%m-%dT%H:%M:%SZ}"
 
 
-def deletion(story: str, name: str = "cm") -> ObjectDeletion:
-    return recent(story).deletions[entry(OBJECTS[name])[0]]
+class WriteHistory:
+    """A sequence of writes to Kubernetes objects. Every write returns its revision, starting at 1."""
+
+    def __init__(self) -> None:
+        self._versions: list[KeyVersion] = []
+
+    def create(self, reference: str, **fields: object) -> int:
+        return self._put(*entry(reference, **fields), version=1)
+
+    def update(self, reference: str, **fields: object) -> int:
+        return self._put(*entry(reference, **fields), version=2)
+
+    def mark_terminating(self, reference: str, *, seconds: int = 0) -> int:
+        return self.update(reference, deletionTimestamp=timestamp(seconds))
+
+    def renew_lease(self, *, seconds: int) -> int:
+        return self.update("Lease", spec={"renewTime": timestamp(seconds)})
+
+    def delete(self, reference: str, **fields: object) -> int:
+        revision = len(self._versions) + 1
+        self._versions.append(KeyVersion(entry(reference, **fields)[0], revision, None))
+        return revision
+
+    def find_deletions(self) -> RecentDeletions:
+        return find_recent_deletions(reversed(self._versions))
+
+    def deletion_of(self, reference: str) -> ObjectDeletion:
+        return self.find_deletions().deletions[entry(reference)[0]]
+
+    def _put(self, key: bytes, value: bytes, *, version: int) -> int:
+        revision = len(self._versions) + 1
+        self._versions.append(KeyVersion(key, revision, value, revision, version))
+        return revision
 
 
-# The story, the object, the revisions of its last good state and of its end, and what else is said of it.
-DELETIONS = [
-    pytest.param("~cm -cm", "cm", 1, 2, "", id="a ConfigMap goes at once"),
-    pytest.param("~cm !cm !cm -cm", "cm", 1, 4, "", id="what a finalizer held is no good state"),
-    pytest.param("~cm !ns", "ns", 1, 0, "going", id="a namespace may hang for days"),
-    pytest.param("~cm -cm +cm", "cm", 1, 2, "back", id="somebody may have made it again"),
-    pytest.param("-cm +cm -cm", "cm", 2, 3, "", id="of two deletions the last one counts"),
-    pytest.param(
-        "~cm !ns ~cm -cm -ns", "cm", 1, 4, "namespace shop", id="controllers write to what goes with its namespace"
-    ),
-    pytest.param(
-        "~cm !crd -widget -crd", "widget", 1, 3, "its definition", id="a definition takes its resources along"
-    ),
-    pytest.param("-cm !ns -ns", "cm", 0, 1, "", id="what went before its namespace may have been meant"),
-    pytest.param("!ns -ns +ns +cm -cm", "cm", 4, 5, "", id="the next namespace of that name is another one"),
-]
+@pytest.fixture
+def history() -> WriteHistory:
+    return WriteHistory()
 
 
-@pytest.mark.parametrize(("story", "name", "before", "ended", "said"), DELETIONS)
-def test_deletion_has_its_last_good_state(story: str, name: str, before: int, ended: int, said: str) -> None:
-    gone = deletion(story, name)
+def assert_deletion(
+    deletion: ObjectDeletion,
+    *,
+    last_good: int,
+    end: int,
+    deleted_with: str = "",
+    is_terminating: bool = False,
+    is_recreated: bool = False,
+) -> None:
+    assert deletion.last_good_revision == last_good
+    assert deletion.end_revision == end
+    assert deletion.deleted_with == deleted_with
+    assert deletion.is_terminating == is_terminating
+    assert deletion.is_recreated == is_recreated
+    if not deleted_with:
+        assert deletion.start_revision == last_good + 1
 
-    assert (gone.last_good_revision, gone.end_revision) == (before, ended)
-    assert gone.deleted_with + "going" * gone.is_terminating + "back" * gone.is_recreated == said
-    assert gone.deleted_with or gone.start_revision == before + 1
+
+def test_detects_an_immediate_deletion(history: WriteHistory) -> None:
+    updated = history.update(CONFIG_MAP)
+    deleted = history.delete(CONFIG_MAP)
+
+    assert_deletion(history.deletion_of(CONFIG_MAP), last_good=updated, end=deleted)
 
 
-def test_what_lives_or_comes_and_goes_by_itself_is_no_deletion() -> None:
-    """But for custom resources that happen to have such a name."""
+def test_terminating_version_is_not_the_last_good_state(history: WriteHistory) -> None:
+    updated = history.update(CONFIG_MAP)
+    history.mark_terminating(CONFIG_MAP)
+    history.mark_terminating(CONFIG_MAP)
+    deleted = history.delete(CONFIG_MAP)
+
+    assert_deletion(history.deletion_of(CONFIG_MAP), last_good=updated, end=deleted)
+
+
+def test_detects_a_namespace_that_is_still_terminating(history: WriteHistory) -> None:
+    updated = history.update(CONFIG_MAP)
+    history.mark_terminating(NAMESPACE)
+
+    assert_deletion(history.deletion_of(NAMESPACE), last_good=updated, end=0, is_terminating=True)
+
+
+def test_detects_that_a_deleted_object_was_recreated(history: WriteHistory) -> None:
+    updated = history.update(CONFIG_MAP)
+    deleted = history.delete(CONFIG_MAP)
+    history.create(CONFIG_MAP)
+
+    assert_deletion(history.deletion_of(CONFIG_MAP), last_good=updated, end=deleted, is_recreated=True)
+
+
+def test_uses_the_last_of_two_deletions(history: WriteHistory) -> None:
+    history.delete(CONFIG_MAP)
+    created = history.create(CONFIG_MAP)
+    deleted = history.delete(CONFIG_MAP)
+
+    assert_deletion(history.deletion_of(CONFIG_MAP), last_good=created, end=deleted)
+
+
+def test_ignores_updates_made_while_the_namespace_is_terminating(history: WriteHistory) -> None:
+    updated = history.update(CONFIG_MAP)
+    history.mark_terminating(NAMESPACE)
+    history.update(CONFIG_MAP)
+    deleted = history.delete(CONFIG_MAP)
+    history.delete(NAMESPACE)
+
+    assert_deletion(history.deletion_of(CONFIG_MAP), last_good=updated, end=deleted, deleted_with="namespace shop")
+
+
+def test_attributes_the_deletion_of_a_custom_resource_to_its_crd(history: WriteHistory) -> None:
+    updated = history.update(CONFIG_MAP)
+    history.mark_terminating(CRD)
+    deleted = history.delete("Widget")
+    history.delete(CRD)
+
+    assert_deletion(history.deletion_of("Widget"), last_good=updated, end=deleted, deleted_with="its definition")
+
+
+def test_does_not_attribute_an_earlier_deletion_to_the_namespace(history: WriteHistory) -> None:
+    deleted = history.delete(CONFIG_MAP)
+    history.mark_terminating(NAMESPACE)
+    history.delete(NAMESPACE)
+
+    assert_deletion(history.deletion_of(CONFIG_MAP), last_good=0, end=deleted)
+
+
+def test_does_not_attribute_a_deletion_to_an_earlier_namespace_of_the_same_name(history: WriteHistory) -> None:
+    history.mark_terminating(NAMESPACE)
+    history.delete(NAMESPACE)
+    history.create(NAMESPACE)
+    created = history.create(CONFIG_MAP)
+    deleted = history.delete(CONFIG_MAP)
+
+    assert_deletion(history.deletion_of(CONFIG_MAP), last_good=created, end=deleted)
+
+
+def test_ignores_events_and_leases_but_not_a_custom_kind_called_event(history: WriteHistory) -> None:
+    history.create(CONFIG_MAP)
+    history.update(CONFIG_MAP)
+    history.delete("Event")
+    history.delete("Lease")
+    history.delete("Event", apiVersion="example.com/v1")
+
     key = b"/registry/example.com/events/shop/a"
-
-    assert recent("+cm ~cm -event -lease -party").deletions == {key: ObjectDeletion(key, 5, 4, end_revision=5)}
-
-
-@pytest.mark.parametrize(
-    ("story", "seconds"),
-    [
-        pytest.param("~lease@0 -cm ~lease@10", 10, id="a Lease is renewed every few seconds"),
-        pytest.param("-cm +other@0", 0, id="where nodes are silent, new objects tell"),
-        pytest.param("~lease@0 -cm !ns@-18000 ~lease@10", 10, id="a namespace that hangs says when it was asked to go"),
-        pytest.param("-cm", None, id="etcd has no clock"),
-    ],
-)
-def test_time_of_a_deletion_is_that_of_the_next_write_with_one(story: str, seconds: int | None) -> None:
-    assert deletion(story).at == (None if seconds is None else MORNING + timedelta(seconds=seconds))
+    assert history.find_deletions().deletions == {key: ObjectDeletion(key, 5, 4, end_revision=5)}
 
 
-def test_clock_begins_with_the_first_write_that_tells_a_time() -> None:
-    clock = recent("~cm ~lease@0 -cm ~lease@10").revision_times
+def test_deletion_time_comes_from_the_next_lease_renewal(history: WriteHistory) -> None:
+    history.renew_lease(seconds=0)
+    history.delete(CONFIG_MAP)
+    history.renew_lease(seconds=10)
 
-    assert (clock.covers(1), clock.covers(2), recent("-cm").revision_times.time_of(5)) == (False, True, None)
+    assert history.deletion_of(CONFIG_MAP).at == MORNING + timedelta(seconds=10)
 
 
-def counted(objects: str, *, sealed: bool = False, prefixes: Mapping[str, str] | None = None) -> ObjectCounts:
-    """Count objects that are said as `KIND NAMESPACE NUMBER, ...`, with `-` for no namespace; `prefixes` have more."""
+def test_deletion_time_comes_from_the_next_creation_if_no_lease_is_renewed(history: WriteHistory) -> None:
+    history.delete(CONFIG_MAP)
+    history.create("ConfigMap/b", creationTimestamp=timestamp(0))
+
+    assert history.deletion_of(CONFIG_MAP).at == MORNING
+
+
+def test_deletion_time_ignores_the_old_timestamp_of_a_stuck_namespace(history: WriteHistory) -> None:
+    history.renew_lease(seconds=0)
+    history.delete(CONFIG_MAP)
+    history.mark_terminating(NAMESPACE, seconds=-18000)
+    history.renew_lease(seconds=10)
+
+    assert history.deletion_of(CONFIG_MAP).at == MORNING + timedelta(seconds=10)
+
+
+def test_deletion_time_is_unknown_if_no_write_has_a_timestamp(history: WriteHistory) -> None:
+    """Revisions in etcd have no timestamps of their own."""
+    history.delete(CONFIG_MAP)
+
+    assert history.deletion_of(CONFIG_MAP).at is None
+    assert history.find_deletions().revision_times.time_of(5) is None
+
+
+def test_revision_times_start_at_the_first_write_with_a_timestamp(history: WriteHistory) -> None:
+    updated = history.update(CONFIG_MAP)
+    renewed = history.renew_lease(seconds=0)
+    history.delete(CONFIG_MAP)
+    history.renew_lease(seconds=10)
+
+    times = history.find_deletions().revision_times
+
+    assert not times.covers(updated)
+    assert times.covers(renewed)
+
+
+@dataclass(frozen=True)
+class Objects:
+    """A number of objects of one kind."""
+
+    count: int
+    kind: str
+    namespace: str = "shop"
+    prefix: str = "/registry"
+
+
+def counts_of(*groups: Objects, encrypted: bool = False) -> ObjectCounts:
+    # The namespaces `default` and `kube-system` identify the key prefix of a cluster.
+    names = ["default", "kube-system", *map(str, range(40))]
     live = []
-    for prefix, said in {"/registry": objects, **(prefixes or {})}.items():
-        for kind, namespace, number in map(str.split, filter(None, said.split(", "))):
-            for name in ["default", "kube-system", *map(str, range(40))][: int(number)]:
-                key, value = entry(kind, name=name, namespace=namespace.strip("-"), prefix=prefix)
-                record = key_value(key, create=2, mod=2, version=1, value=b"k8s:enc:aescbc:v1:k:x" if sealed else value)
-                live.append((key, memoryview(record)))
+    for group in groups:
+        for name in names[: group.count]:
+            key, value = entry(group.kind, name=name, namespace=group.namespace, prefix=group.prefix)
+            record = key_value(key, create=2, mod=2, version=1, value=b"k8s:enc:aescbc:v1:k:x" if encrypted else value)
+            live.append((key, memoryview(record)))
     return count_objects(live)
 
 
@@ -132,84 +255,109 @@ def lost(namespace: str, *, is_gone: bool = False, prefix: str = "/registry", **
 
 
 def test_objects_are_counted_by_kind_and_namespace() -> None:
-    """What is no object of the API does not count."""
+    """Keys that are not API objects are ignored."""
     assert count_objects((key, memoryview(b"")) for key in (b"/registry/masterleases/a", b"compact_rev_key")) == {}
-    assert counted("Deployment shop 3, Namespace - 2") == {
+    assert counts_of(Objects(3, "Deployment"), Objects(2, "Namespace", namespace="")) == {
         ObjectCollection("shop", "deployments", "Deployment", "apps"): 3,
         ObjectCollection("", "namespaces", "Namespace", ""): 2,
     }
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "told"),
+    ("before", "after", "expected"),
     [
-        pytest.param("ConfigMap shop 3", "ConfigMap shop 3", [], id="as many"),
-        pytest.param("ConfigMap shop 3", "ConfigMap shop 1", [lost("shop", ConfigMap=2)], id="fewer"),
-        pytest.param("ConfigMap shop 3", "", [lost("shop", is_gone=True, ConfigMap=3)], id="none"),
-        pytest.param("ConfigMap shop 1", "ConfigMap shop 4", [], id="more"),
-        pytest.param("Pod shop 40, ConfigMap shop 1", "ConfigMap shop 1", [], id="pods go with every rollout"),
-        pytest.param("ClusterRole - 2", "ClusterRole - 1", [lost("", ClusterRole=1)], id="of the cluster"),
-        pytest.param("Namespace - 2", "Namespace - 1", [], id="a namespace is told by what was in it"),
+        pytest.param([Objects(3, "ConfigMap")], [Objects(3, "ConfigMap")], [], id="unchanged"),
         pytest.param(
-            "ConfigMap a 1, ConfigMap b 3, Deployment b 5",
-            "",
+            [Objects(3, "ConfigMap")], [Objects(1, "ConfigMap")], [lost("shop", ConfigMap=2)], id="some deleted"
+        ),
+        pytest.param([Objects(3, "ConfigMap")], [], [lost("shop", is_gone=True, ConfigMap=3)], id="all deleted"),
+        pytest.param([Objects(1, "ConfigMap")], [Objects(4, "ConfigMap")], [], id="some added"),
+        pytest.param(
+            [Objects(40, "Pod"), Objects(1, "ConfigMap")],
+            [Objects(1, "ConfigMap")],
+            [],
+            id="pods are ignored because every rollout deletes them",
+        ),
+        pytest.param(
+            [Objects(2, "ClusterRole", namespace="")],
+            [Objects(1, "ClusterRole", namespace="")],
+            [lost("", ClusterRole=1)],
+            id="cluster-scoped objects",
+        ),
+        pytest.param(
+            [Objects(2, "Namespace", namespace="")],
+            [Objects(1, "Namespace", namespace="")],
+            [],
+            id="empty namespace is ignored",
+        ),
+        pytest.param(
+            [
+                Objects(1, "ConfigMap", namespace="a"),
+                Objects(3, "ConfigMap", namespace="b"),
+                Objects(5, "Deployment", namespace="b"),
+            ],
+            [],
             [lost("b", is_gone=True, Deployment=5, ConfigMap=3), lost("a", is_gone=True, ConfigMap=1)],
-            id="the greatest loss first",
+            id="largest loss first",
         ),
     ],
 )
-def test_what_vanished_is_told_by_namespace(before: str, after: str, told: list[NamespaceLoss]) -> None:
-    assert find_namespace_losses(counted(before), counted(after)) == tuple(told)
+def test_reports_losses_by_namespace(
+    before: list[Objects], after: list[Objects], expected: list[NamespaceLoss]
+) -> None:
+    assert find_namespace_losses(counts_of(*before), counts_of(*after)) == tuple(expected)
 
 
-def test_objects_that_become_encrypted_have_not_vanished() -> None:
-    """The kind of an encrypted object is a guess by its key."""
-    objects = "Deployment shop 5, ClusterRole - 2"
+def test_enabling_encryption_is_not_reported_as_a_loss() -> None:
+    """The kind of an encrypted object is inferred from its key."""
+    objects = [Objects(5, "Deployment"), Objects(2, "ClusterRole", namespace="")]
 
-    assert find_namespace_losses(counted(objects), counted(objects, sealed=True)) == ()
+    assert find_namespace_losses(counts_of(*objects), counts_of(*objects, encrypted=True)) == ()
 
 
-def test_custom_resources_are_missed_whatever_they_are_called() -> None:
-    """Longhorn's Nodes hold what no kubelet makes again, and three Services that are gone may be Knative's."""
+def test_reports_lost_custom_resources_that_share_a_builtin_kind_name() -> None:
+    """No kubelet recreates a Longhorn Node, and a Knative Service is not a core Service."""
     nodes = {ObjectCollection("", "nodes", "Node", group): 3 for group in ("", "longhorn.io")}
-    own, custom = (ObjectCollection("shop", "services", "Service", group) for group in ("", "serving.knative.dev"))
+    builtin, custom = (ObjectCollection("shop", "services", "Service", group) for group in ("", "serving.knative.dev"))
 
     assert find_namespace_losses(nodes, {}) == (lost("", Node=3),)
-    assert find_namespace_losses({own: 5, custom: 3}, {own: 1})[0].kinds == (
+    assert find_namespace_losses({builtin: 5, custom: 3}, {builtin: 1})[0].kinds == (
         ("Service", 4),
         ("Service.serving.knative.dev", 3),
     )
 
 
-def test_clusters_that_share_an_etcd_are_counted_apart() -> None:
-    """Else what one loses and the other gains would be no loss."""
-    empty, full = "Namespace - 2", "Namespace - 2, ConfigMap shop 5"
-    before, after = (counted("", prefixes={"/k8s/a": a, "/k8s/b": b}) for a, b in ((full, empty), (empty, full)))
+def test_clusters_that_share_an_etcd_are_counted_separately() -> None:
+    """Otherwise, new objects in one cluster would hide a loss in the other."""
+    namespaces = [Objects(2, "Namespace", namespace="", prefix=prefix) for prefix in ("/k8s/a", "/k8s/b")]
+    before = counts_of(*namespaces, Objects(5, "ConfigMap", prefix="/k8s/a"))
+    after = counts_of(*namespaces, Objects(5, "ConfigMap", prefix="/k8s/b"))
 
     assert find_namespace_losses(before, after) == (lost("shop", is_gone=True, prefix="/k8s/a", ConfigMap=5),)
 
 
 def test_namespace_that_several_clusters_lost_counts_once() -> None:
-    """It is named by all that it lost, wherever that was."""
+    """The namespace is ranked by its total loss across the clusters."""
     before = {
         ObjectCollection("shop", "configmaps", "ConfigMap", "", prefix): n for prefix, n in (("/a", 50), ("/b", 1))
     }
     before[ObjectCollection("cart", "configmaps", "ConfigMap", "", "/a")] = 20
-    then, now = SnapshotObjects("1", MORNING, before), SnapshotObjects("2", MORNING, {})
+    then = SnapshotObjects("1", MORNING, before)
+    now = SnapshotObjects("2", MORNING, {})
 
     assert now.compared_with(then).most_affected_namespaces == ("shop", "cart")
 
 
-def test_nothing_is_counted_where_etcd_serves_something_else() -> None:
-    """Ten million keys in as many folders are not held in memory."""
+def test_counting_stops_early_in_a_database_without_kubernetes() -> None:
+    """Counters for millions of distinct prefixes would exhaust the memory."""
     numbers = iter(range(1_000_000))
 
-    assert count_objects((b"/service/%d/lock" % each, memoryview(b"\x0a\x01a")) for each in numbers) == {}
+    assert count_objects((b"/service/%d/lock" % number, memoryview(b"\x0a\x01a")) for number in numbers) == {}
     assert next(numbers) < 20_000
 
 
-def test_namespaces_that_lost_little_beside_the_others_are_not_named() -> None:
-    """A job that is cleaned up while a namespace is deleted has nothing to do with it."""
+def test_ranking_omits_namespaces_with_comparatively_few_deletions() -> None:
+    """A job that is cleaned up while another namespace is deleted is unrelated."""
     deleted = [b"/registry/configmaps/shop/%d" % n for n in range(50)]
     deleted += [b"/registry/deployments/cart/%d" % n for n in range(20)]
     deleted += [b"/registry/secrets/ci/one", b"/registry/clusterroles/one", b"/registry/ranges/serviceips"]
@@ -224,11 +372,11 @@ def test_namespaces_that_lost_little_beside_the_others_are_not_named() -> None:
 
 NAMESPACES = ApiResource("", "v1", "Namespace", "namespaces", is_namespaced=False)
 WIDGETS = ApiResource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
-CLAIMS = ApiResource("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims", is_namespaced=True)
+PVCS = ApiResource("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims", is_namespaced=True)
 VOLUMES = ApiResource("", "v1", "PersistentVolume", "persistentvolumes", is_namespaced=False)
-DEFINITIONS = ApiResource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "crds", is_namespaced=False)
+CRDS = ApiResource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "crds", is_namespaced=False)
 
-# As the namespace controller of Kubernetes 1.20.2 wrote them.
+# The messages are quoted from the namespace controller of Kubernetes 1.20.2.
 CONDITIONS = {
     "NamespaceDeletionDiscoveryFailure": "Discovery failed for some groups, 1 failing: unable to retrieve the complete "
     "list of server APIs: metrics.k8s.io/v1beta1: the server is currently unable to handle the request",
@@ -239,66 +387,81 @@ CONDITIONS = {
 }
 
 
-def hold_of_namespace(ending: str) -> ObjectBlocker:
-    """The conditions whose name ends so are true; the controller leaves the others there, as False."""
-    told = [{"type": name, "message": said, "status": str(name.endswith(ending))} for name, said in CONDITIONS.items()]
-    live = document("Namespace/shop", spec={"finalizers": ["kubernetes"]}, status={"conditions": told})
+def diagnose_namespace(*true_conditions: str) -> ObjectBlocker:
+    """Diagnose a terminating namespace. The controller also lists the other conditions, with the status False."""
+    conditions = [
+        {"type": name, "message": message, "status": str(name in true_conditions)}
+        for name, message in CONDITIONS.items()
+    ]
+    live = document("Namespace/shop", spec={"finalizers": ["kubernetes"]}, status={"conditions": conditions})
     return diagnose_stuck_deletion(live, NAMESPACES)
 
 
-def test_namespace_is_held_by_an_api_without_a_server_or_by_what_is_left_in_it() -> None:
-    api, left = hold_of_namespace("Failure"), hold_of_namespace("Remaining")
+def test_diagnoses_a_namespace_blocked_by_an_unavailable_api_service() -> None:
+    blocker = diagnose_namespace("NamespaceDeletionDiscoveryFailure")
 
-    assert ("v1beta1.metrics.k8s.io" in api.cause, "finalizer" in "".join(api)) == (True, False)
-    assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in api.next_step
-    assert all(each in left.cause for each in ("widgets.example.com (2)", "example.com/hold (2)", "pvc-protection (1)"))
-    assert "kubectl get persistentvolumeclaims,widgets.example.com -n shop" in left.next_step
-    assert hold_of_namespace("none of them") == ("", "")
+    assert "v1beta1.metrics.k8s.io" in blocker.cause
+    assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in blocker.next_step
+    assert "finalizer" not in blocker.cause + blocker.next_step
 
 
-def test_webhook_that_does_not_answer_is_named() -> None:
-    """Its pods may never come back. What a webhook answers is no reason to delete it."""
+def test_diagnoses_a_namespace_blocked_by_its_remaining_contents() -> None:
+    blocker = diagnose_namespace("NamespaceContentRemaining", "NamespaceFinalizersRemaining")
+
+    assert "widgets.example.com (2)" in blocker.cause
+    assert "example.com/hold (2)" in blocker.cause
+    assert "pvc-protection (1)" in blocker.cause
+    assert "kubectl get persistentvolumeclaims,widgets.example.com -n shop" in blocker.next_step
+
+
+def test_namespace_without_a_true_condition_has_no_blocker() -> None:
+    assert diagnose_namespace() == ObjectBlocker(cause="", next_step="")
+
+
+def test_gives_a_hint_for_an_unreachable_webhook_but_not_for_a_denial() -> None:
+    """The pods of an unreachable webhook may never return. A denial is not a reason to delete a webhook."""
     missing = 'Internal error occurred: failed calling webhook "policy.example.com": service "gone" not found'
 
     assert "policy.example.com" in webhook_failure_hint(missing)
     assert webhook_failure_hint('admission webhook "policy.example.com" denied the request') == ""
 
 
-def test_way_past_a_finalizer_takes_off_that_one_alone() -> None:
-    """Beside it may be one that keeps data."""
-    way_on = diagnose_stuck_deletion(
+def test_suggested_patch_removes_only_one_finalizer() -> None:
+    """Another finalizer on the object may protect data."""
+    next_step = diagnose_stuck_deletion(
         document("Widget", finalizers=["other.com/x", "example.com/hold"]), WIDGETS
     ).next_step
 
     path = '"path":"/metadata/finalizers/1"'
     patch = f'[{{"op":"test",{path},"value":"example.com/hold"}},{{"op":"remove",{path}}}]'
-    assert f"kubectl patch widgets.example.com a -n shop --type=json -p '{patch}'" in way_on
+    assert f"kubectl patch widgets.example.com a -n shop --type=json -p '{patch}'" in next_step
 
 
-KEEP_DATA = {
-    "kubernetes.io/pvc-protection": (CLAIMS, "kubectl describe persistentvolumeclaims a"),
-    "snapshot.storage.kubernetes.io/pvc-as-source-protection": (CLAIMS, "kubectl describe persistentvolumeclaims a"),
+PROTECTIVE_FINALIZERS = {
+    "kubernetes.io/pvc-protection": (PVCS, "kubectl describe persistentvolumeclaims a"),
+    "snapshot.storage.kubernetes.io/pvc-as-source-protection": (PVCS, "kubectl describe persistentvolumeclaims a"),
     "kubernetes.io/pv-protection": (VOLUMES, "Retain"),
     "external-provisioner.volume.kubernetes.io/finalizer": (VOLUMES, "Retain"),
     "external-attacher/ebs-csi-aws-com": (VOLUMES, "kubectl get volumeattachments"),
-    "customresourcecleanup.apiextensions.k8s.io": (DEFINITIONS, "kubectl get a -A"),
+    "customresourcecleanup.apiextensions.k8s.io": (CRDS, "kubectl get a -A"),
     "foregroundDeletion": (WIDGETS, ""),
 }
 
 
-@pytest.mark.parametrize("finalizer", KEEP_DATA)
-def test_finalizer_that_keeps_data_is_never_taken_off_by_hand(finalizer: str) -> None:
-    """The disk of a running database would go with it."""
-    resource, command = KEEP_DATA[finalizer]
+@pytest.mark.parametrize("finalizer", PROTECTIVE_FINALIZERS)
+def test_never_suggests_removing_a_finalizer_that_protects_data(finalizer: str) -> None:
+    """Removing it could delete the disk of a running database."""
+    resource, command = PROTECTIVE_FINALIZERS[finalizer]
 
-    cause, way_on = diagnose_stuck_deletion({"metadata": {"name": "a", "finalizers": [finalizer]}}, resource)
+    cause, next_step = diagnose_stuck_deletion({"metadata": {"name": "a", "finalizers": [finalizer]}}, resource)
 
-    assert (finalizer in cause, command in way_on, "/metadata/finalizers" in way_on) == (True, True, False)
+    assert finalizer in cause
+    assert command in next_step
+    assert "/metadata/finalizers" not in next_step
 
 
-def test_claim_on_a_new_disk_leads_back_to_the_old_one_and_loses_neither() -> None:
-    """Both volumes are kept before anything is deleted."""
-    hold = explain_recreated_pvc(
+def test_steps_for_a_recreated_pvc_retain_both_volumes_before_deleting_it() -> None:
+    blocker = explain_recreated_pvc(
         claim="data-db-0", namespace="shop", old_volume="old", new_volume="new", stateful_set=("db", 3)
     )
 
@@ -309,5 +472,5 @@ def test_claim_on_a_new_disk_leads_back_to_the_old_one_and_loses_neither() -> No
         "kubectl patch pv old -p",
         "kubectl scale statefulset db -n shop --replicas=3",
     ]
-    places = [hold.next_step.index(step) for step in steps]
-    assert places == sorted(places)
+    positions = [blocker.next_step.index(step) for step in steps]
+    assert positions == sorted(positions)

@@ -1,4 +1,4 @@
-"""The parts of a recorder: a feed becomes pieces, pieces become segments, and each snapshot is compared with them."""
+"""Tests for batching watch events, uploading batches as segments, and comparing snapshots with the change log."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import timedelta
-from functools import cached_property
 from pathlib import Path
 from threading import Event
 
@@ -26,15 +25,17 @@ from etcd_dr.workflows.changes.read import read_change_log, read_segment, read_s
 from etcd_dr.workflows.changes.record import ChangeRecorder, FeedReader
 from etcd_dr.workflows.changes.store import RecordedBatch, RecordingWriter
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
+from etcd_dr.workflows.snapshots.take import SnapshotOutcome
 from fakes.change_feed import FakeChangeFeeds
-from fakes.clock import MORNING
+from fakes.clock import MORNING, FakeClock
 from fakes.etcd import FakeCluster, named_member
 from fakes.objects import message
-from rows import bend, rows
 
 SECOND = timedelta(seconds=1)
-KEY, EVENT, LEASE = b"/registry/configmaps/shop/a", b"/registry/events/shop/a", b"/registry/leases/node-1"
-STRETCH = SnapshotId.parse("20261222T063330Z-f374baa2da18")
+KEY = b"/registry/configmaps/shop/a"
+EVENT = b"/registry/events/shop/a"
+LEASE = b"/registry/leases/node-1"
+BASE_SNAPSHOT_ID = SnapshotId.parse("20261222T063330Z-f374baa2da18")
 
 
 def empty_cluster(*, cluster_id: int = 0xCDF8, raft_index: int = 10) -> FakeCluster:
@@ -42,348 +43,448 @@ def empty_cluster(*, cluster_id: int = 0xCDF8, raft_index: int = 10) -> FakeClus
     return FakeCluster(member, cluster_id=cluster_id)
 
 
-class RecorderWorld(FakeEnvironment):
-    """The recorder knows a cluster at revision 2, pieces are stored from 11 on, and digests lie behind a snapshot."""
+class Watch:
+    """Connects a `ChangeRecorder` to a fake cluster. The first recorded revision is 3."""
 
-    def __init__(self, directory: Path | None = None) -> None:
-        super().__init__(directory, keys=50)
-        self.feeds, self.added = FakeChangeFeeds(empty_cluster()), (10, MORNING)
-        self.recorder = ChangeRecorder(
-            RecordedEnd(self.feeds.cluster.commit((KEY, b"0")), "cdf8"), since=None, clock=self.clock
-        )
-        self.receive(is_new=True)
+    def __init__(self) -> None:
+        self.clock = FakeClock(MORNING)
+        self.feeds = FakeChangeFeeds(empty_cluster())
+        revision = self.feeds.cluster.commit((KEY, b"0"))
+        self.recorder = ChangeRecorder(RecordedEnd(revision, "cdf8"), since=None, clock=self.clock)
+        self.receive(reconnect=True)
 
-    def follow(self) -> AbstractContextManager[ChangeFeed]:
+    def open_feed(self) -> AbstractContextManager[ChangeFeed]:
         return self.feeds.open_feed(self.feeds.cluster.endpoints[0], since=self.recorder.end.revision, deadline=1)
 
-    def receive(self, *, is_new: bool = False) -> None:
-        """Let what was written come, over an open feed or over a new one."""
-        with self.follow() as feed:
-            if is_new:
+    def receive(self, *, reconnect: bool = False) -> None:
+        """Pass the pending changes to the recorder. With `reconnect`, they arrive on a new watch."""
+        with self.open_feed() as feed:
+            if reconnect:
                 self.recorder.on_watch_opened(feed.initial_position, at=self.clock.now(), overlaps=True)
             self.recorder.add_changes(next(iter(feed)))
 
-    def see(self, *writes: tuple[bytes, bytes | None], after: int = 0, lease: int = 0) -> None:
-        """Write one revision so many seconds later, and receive it."""
-        self.clock.advance(after)
+    def commit_and_receive(self, *writes: tuple[bytes, bytes | None], after_seconds: int = 0, lease: int = 0) -> None:
+        self.clock.advance(after_seconds)
         self.feeds.cluster.commit(*writes or [(KEY, b"1")], lease=lease)
         self.receive()
 
-    def pieces(self) -> list[RecordedBatch]:
+    def query_position(self) -> None:
+        with self.open_feed() as feed:
+            self.recorder.record_position(feed.position(deadline=1), queried_at=self.clock.now())
+
+    def drain_batches(self) -> list[RecordedBatch]:
         self.recorder.finish_batch()
-        pieces = []
-        while (piece := self.recorder.next_batch) is not None:
-            pieces.append(piece)
+        batches = []
+        while (batch := self.recorder.next_batch) is not None:
+            batches.append(batch)
             self.recorder.drop_batch()
-        return pieces
-
-    @cached_property
-    def writer(self) -> RecordingWriter:
-        return RecordingWriter(self.scratch, base_snapshot_id=STRETCH)
-
-    def add(self, seconds: int = 10, *, pause: int = 0) -> int:
-        """Give the writer a piece with the next revision, and return its size."""
-        revision, since = self.added[0] + 1, self.added[1] + pause * SECOND
-        until, payload = since + seconds * SECOND, PayloadWriter()
-        payload.add_revision([message(_2=message(_1="/a", _3=revision))], received_ms=int(until.timestamp() * 1000))
-        self.writer.add(RecordedBatch(revision, revision, since, until, 1, payload.payload(), "cdf8"))
-        self.added = revision, until
-        return len(payload.payload())
-
-    def put(self) -> str:
-        """Store all that waits, read each segment to its last byte, and return their revisions."""
-        while self.writer.store_next(self.archive, self.encoder) is not None:
-            pass
-        segments = [segment for span in read_change_log(self.archive).spans for segment in span.segments]
-        for segment in segments:
-            read_segment(self.archive, segment, decoder=self.decoder)
-        return " ".join(f"{each.name.first}-{each.name.last}" for each in segments)
-
-    @cached_property
-    def base(self) -> Snapshot:
-        return self.take().snapshot
-
-    def digest(self, **limits: int) -> int:
-        """Begin to note what is recorded, as a process does that takes over, and return the revision."""
-        self.digests = ChangeDigests(self.directory, **limits)
-        self.digests.reset(self.base.id, after=self.database.revision)
-        return self.database.revision
-
-    def write(self, *keys: bytes, deletes: bool = False, recorded_value: bytes = b"as it is") -> None:
-        """Write some keys to the database, or delete them, and note one segment of it."""
-        first, payload = self.database.revision + 1, PayloadWriter()
-        for key in keys:
-            at = self.database.delete(key) if deletes else self.database.put(key, b"as it is")
-            record = self.database.records[-1].stored
-            event = message(_1=[1] * deletes, _2=record.replace(b"as it is", recorded_value))
-            payload.add_revision([event], received_ms=at)
-        self.digests.add_payload(payload.payload(), first)
-
-    def compared(self) -> ComparedChanges:
-        self.share(self.database)
-        self.outcome = self.take(hooks=SnapshotHooks(changes=self.digests))
-        return self.outcome.snapshot.manifest.changes
+        return batches
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[RecorderWorld]:
-    world = RecorderWorld(tmp_path)
-    yield world
-    world.writer.close()
+def watch() -> Watch:
+    return Watch()
 
 
-def spans(pieces: list[RecordedBatch]) -> list[tuple[float, ...]]:
-    """Return the first and last revision of each piece, its changes, and its seconds since the recorder began."""
-    seconds = [((each.since - MORNING) / SECOND, (each.until - MORNING) / SECOND) for each in pieces]
-    return [(each.first, each.last, each.changes, *times) for each, times in zip(pieces, seconds, strict=True)]
+def assert_batch(batch: RecordedBatch, *, revisions: tuple[int, int], changes: int, seconds: tuple[int, int]) -> None:
+    """Assert the revision range, the number of changes and the time range since the recorder started."""
+    assert (batch.first, batch.last) == revisions
+    assert batch.changes == changes
+    assert ((batch.since - MORNING) / SECOND, (batch.until - MORNING) / SECOND) == seconds
 
 
-def test_a_piece_has_what_came_since_the_last_one(world: RecorderWorld) -> None:
-    world.see((KEY, b"1"), (KEY + b"b", b"1"), after=5)
-    [first] = world.pieces()
-    world.see((KEY, None), after=5)
-    [second] = world.pieces()
+def test_batch_contains_the_changes_since_the_previous_batch(watch: Watch) -> None:
+    watch.commit_and_receive((KEY, b"1"), (KEY + b"b", b"1"), after_seconds=5)
+    [first] = watch.drain_batches()
+    watch.commit_and_receive((KEY, None), after_seconds=5)
+    [second] = watch.drain_batches()
 
-    assert spans([first, second]) == [(3, 3, 2, 0, 5), (4, 4, 1, 5, 10)]
-    assert [each.is_deletion for each in parse_payload(second.payload, 4)] == [True]
-
-
-def test_what_was_missed_carries_the_moment_at_which_the_feed_was_opened(world: RecorderWorld) -> None:
-    """The time before it is in no piece: nobody knows when in it a revision was written."""
-    world.see(after=5)
-    world.feeds.cluster.commit((KEY, b"2"))
-
-    pieces = bend(world, "clock.advance 60; receive is_new=True").pieces()
-
-    assert spans(pieces) == [(3, 3, 1, 0, 5), (4, 4, 1, 65, 65)]
-    assert [each.at for each in parse_payload(pieces[1].payload, 4)] == [MORNING + 65 * SECOND]
+    assert_batch(first, revisions=(3, 3), changes=2, seconds=(0, 5))
+    assert_batch(second, revisions=(4, 4), changes=1, seconds=(5, 10))
+    assert [change.is_deletion for change in parse_payload(second.payload, 4)] == [True]
 
 
-def test_a_clock_that_is_set_back_stands_still_for_the_log(world: RecorderWorld) -> None:
-    [piece] = bend(world, "see after=5; see after=-3600").pieces()
+def test_missed_changes_get_the_time_of_the_reconnection(watch: Watch) -> None:
+    """No batch covers the disconnected period, because the write times in it are unknown."""
+    watch.commit_and_receive(after_seconds=5)
+    watch.feeds.cluster.commit((KEY, b"2"))
+    watch.clock.advance(60)
 
-    assert spans([piece]) == [(3, 4, 2, 0, 5)]
-    assert {each.at for each in parse_payload(piece.payload, 3)} == {MORNING + 5 * SECOND}
+    watch.receive(reconnect=True)
 
-
-def test_a_quiet_time_is_known_when_the_cluster_was_asked(world: RecorderWorld) -> None:
-    """A piece without revisions says so; while something is on its way, nothing is said."""
-    for said in ([(3, 2, 0, 0, 60)], []):
-        world.clock.advance(60)
-        with world.follow() as feed:
-            world.recorder.record_position(feed.position(deadline=1), queried_at=world.clock.now())
-
-        assert spans(world.pieces()) == said
-        world.feeds.cluster.commit((KEY, b"1"))
+    first, second = watch.drain_batches()
+    assert_batch(first, revisions=(3, 3), changes=1, seconds=(0, 5))
+    assert_batch(second, revisions=(4, 4), changes=1, seconds=(65, 65))
+    assert [change.at for change in parse_payload(second.payload, 4)] == [MORNING + 65 * SECOND]
 
 
-OTHER_HISTORY = {
-    "by what was written at the last revision": (b"another", {}),
-    "by how far raft had come": (KEY, {"raft_index": -1}),
-    "by the cluster's id": (KEY, {"cluster_id": 1}),
-}
+def test_timestamps_do_not_decrease_if_the_clock_is_set_back(watch: Watch) -> None:
+    watch.commit_and_receive(after_seconds=5)
+    watch.commit_and_receive(after_seconds=-3600)
+
+    [batch] = watch.drain_batches()
+
+    assert_batch(batch, revisions=(3, 4), changes=2, seconds=(0, 5))
+    assert {change.at for change in parse_payload(batch.payload, 3)} == {MORNING + 5 * SECOND}
 
 
-@rows("key, cluster", OTHER_HISTORY)
-def test_another_history_is_refused(world: RecorderWorld, key: bytes, cluster: dict[str, int]) -> None:
-    world.see()
-    world.feeds.cluster = empty_cluster(**{"raft_index": 100, **cluster})
-    world.feeds.cluster.commit((KEY, b"0"))
-    world.feeds.cluster.commit((key, b"1"))
+def test_records_an_idle_period_as_an_empty_batch_unless_changes_are_pending(watch: Watch) -> None:
+    watch.clock.advance(60)
+    watch.query_position()
+    [batch] = watch.drain_batches()
+    assert_batch(batch, revisions=(3, 2), changes=0, seconds=(0, 60))
 
-    with pytest.raises(RevisionUnavailable) as refused:
-        world.receive(is_new=True)
+    watch.feeds.cluster.commit((KEY, b"1"))
+    watch.clock.advance(60)
+    watch.query_position()
+    assert watch.drain_batches() == []
 
-    assert refused.value.context["reason"] == "history"
+
+@pytest.mark.parametrize(
+    ("last_key", "raft_index", "cluster_id"),
+    [
+        pytest.param(b"another", 100, 0xCDF8, id="different change at the last revision"),
+        pytest.param(KEY, -1, 0xCDF8, id="lower Raft index"),
+        pytest.param(KEY, 100, 1, id="different cluster ID"),
+    ],
+)
+def test_rejects_a_cluster_with_a_different_history(
+    watch: Watch, last_key: bytes, raft_index: int, cluster_id: int
+) -> None:
+    watch.commit_and_receive()
+    watch.feeds.cluster = empty_cluster(cluster_id=cluster_id, raft_index=raft_index)
+    watch.feeds.cluster.commit((KEY, b"0"))
+    watch.feeds.cluster.commit((last_key, b"1"))
+
+    with pytest.raises(RevisionUnavailable) as raised:
+        watch.receive(reconnect=True)
+
+    assert raised.value.context["reason"] == "history"
 
 
-def test_a_piece_ends_before_it_is_large(world: RecorderWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Never within a revision: one that is larger by itself is a piece of its own."""
+def test_limits_the_batch_size_without_splitting_a_revision(watch: Watch, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record, "MAX_BATCH_BYTES", 1000)
     for size in (400, 400, 400, 3000, 10):
-        world.feeds.cluster.commit((KEY, bytes(size)))
+        watch.feeds.cluster.commit((KEY, bytes(size)))
 
-    assert [each[:2] for each in spans(bend(world, "receive").pieces())] == [(3, 4), (5, 5), (6, 6), (7, 7)]
+    watch.receive()
 
-
-def test_each_lease_is_asked_for_once_and_stands_before_its_changes(world: RecorderWorld) -> None:
-    bend(world, "see lease=7; see lease=7")
-
-    assert (world.recorder.next_lease(), world.recorder.next_lease()) == (7, None)
-    world.recorder.record_lease(7, 600)
-    assert [parse_payload(piece.payload, 3).leases for piece in world.pieces()] == [{7: 600}]
+    assert [(batch.first, batch.last) for batch in watch.drain_batches()] == [(3, 4), (5, 5), (6, 6), (7, 7)]
 
 
-def test_a_slow_disk_ends_the_feed_and_fills_no_memory(world: RecorderWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The member still has what comes next."""
+def test_queries_a_lease_once_and_stores_it_with_its_changes(watch: Watch) -> None:
+    watch.commit_and_receive(lease=7)
+    watch.commit_and_receive(lease=7)
+
+    assert watch.recorder.next_lease() == 7
+    assert watch.recorder.next_lease() is None
+    watch.recorder.record_lease(7, 600)
+    assert [parse_payload(batch.payload, 3).leases for batch in watch.drain_batches()] == [{7: 600}]
+
+
+def test_cancels_the_watch_if_a_slow_disk_fills_the_buffer(watch: Watch, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing is lost, because the member still has the later changes."""
     monkeypatch.setattr(record, "MAX_BATCH_BYTES", 1000)
     monkeypatch.setattr(record, "MAX_BUFFERED_BYTES", 3000)
-    is_cancelled, stored = Event(), list[RecordedBatch]()
+    is_cancelled = Event()
+    stored: list[RecordedBatch] = []
     for _ in range(9):
-        world.feeds.cluster.commit((KEY, bytes(900)))
+        watch.feeds.cluster.commit((KEY, bytes(900)))
 
-    def put(piece: RecordedBatch) -> None:
+    def store_slowly(batch: RecordedBatch) -> None:
         assert is_cancelled.wait(60)
-        stored.append(piece)
+        stored.append(batch)
 
-    reader = FeedReader(world.recorder, world.clock, SECOND, on_batch=put, should_continue=lambda: True, wake=Event())
-    with world.follow() as feed:
+    reader = FeedReader(
+        watch.recorder, watch.clock, SECOND, on_batch=store_slowly, should_continue=lambda: True, wake=Event()
+    )
+    with watch.open_feed() as feed:
         cancel = feed.cancel
         monkeypatch.setattr(feed, "cancel", lambda: (cancel(), is_cancelled.set()))
         reader.read(feed)
 
-    assert stored[-1].last == world.recorder.end.revision == world.feeds.cluster.revision
+    assert stored[-1].last == watch.recorder.end.revision == watch.feeds.cluster.revision
 
 
-@rows("refusals, objects", {"the small ones go": (0, 2), "a bucket that refuses to delete has both": (100, 6)})
-def test_neighbours_grow_together_after_ten_minutes(world: RecorderWorld, refusals: int, objects: int) -> None:
-    assert bend(world, "add 120; put; " * 4).put() == "11-11 12-12 13-13 14-14"
-    if refusals:
-        world.store.fail("delete", StoreDenied("no"), times=refusals)
-
-    assert (bend(world, "add 120").put(), world.writer.pending_bytes) == ("11-14 15-15", 0)
-    assert len([key for key in world.store.keys if "/changes/" in key]) == objects
+@pytest.fixture
+def env(tmp_path: Path) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, keys=50)
 
 
-def test_what_waited_for_the_store_becomes_one_segment(world: RecorderWorld) -> None:
-    world.store.fail("put", StoreUnreachable("away"), times=1)
+@pytest.fixture
+def writer(env: FakeEnvironment) -> Iterator[RecordingWriter]:
+    writer = RecordingWriter(env.scratch, base_snapshot_id=BASE_SNAPSHOT_ID)
+    yield writer
+    writer.close()
+
+
+def make_batch(revision: int, *, seconds: tuple[int, int]) -> RecordedBatch:
+    """Return a batch with one change. `seconds` is its time range, relative to `MORNING`."""
+    since, until = (MORNING + offset * SECOND for offset in seconds)
+    payload = PayloadWriter()
+    payload.add_revision([message(_2=message(_1="/a", _3=revision))], received_ms=int(until.timestamp() * 1000))
+    return RecordedBatch(revision, revision, since, until, 1, payload.payload(), "cdf8")
+
+
+def upload(env: FakeEnvironment, writer: RecordingWriter) -> list[tuple[int, int]]:
+    """Upload the pending batches, verify every segment of the log, and return their revision ranges."""
+    while writer.store_next(env.archive, env.encoder) is not None:
+        pass
+    segments = [segment for span in read_change_log(env.archive).spans for segment in span.segments]
+    for segment in segments:
+        read_segment(env.archive, segment, decoder=env.decoder)
+    return [(segment.name.first, segment.name.last) for segment in segments]
+
+
+@pytest.mark.parametrize(
+    ("can_delete", "object_count"),
+    [pytest.param(True, 2, id="parts are deleted"), pytest.param(False, 6, id="store denies deletion")],
+)
+def test_merges_adjacent_segments_after_ten_minutes(
+    env: FakeEnvironment, writer: RecordingWriter, can_delete: bool, object_count: int
+) -> None:
+    for revision, start in enumerate([0, 120, 240, 360], start=11):
+        writer.add(make_batch(revision, seconds=(start, start + 120)))
+        upload(env, writer)
+    assert upload(env, writer) == [(11, 11), (12, 12), (13, 13), (14, 14)]
+    if not can_delete:
+        env.store.fail("delete", StoreDenied("access denied"), times=100)
+
+    writer.add(make_batch(15, seconds=(480, 600)))
+
+    assert upload(env, writer) == [(11, 14), (15, 15)]
+    assert writer.pending_bytes == 0
+    assert len([key for key in env.store.keys if "/changes/" in key]) == object_count
+
+
+def test_batches_buffered_during_a_store_outage_become_one_segment(
+    env: FakeEnvironment, writer: RecordingWriter
+) -> None:
+    env.store.fail("put", StoreUnreachable("connection refused"), times=1)
+    writer.add(make_batch(11, seconds=(0, 10)))
+    writer.add(make_batch(12, seconds=(10, 20)))
+    writer.add(make_batch(13, seconds=(20, 30)))
 
     with pytest.raises(StoreUnreachable):
-        bend(world, "add; add; add; put")
+        upload(env, writer)
 
-    assert (world.writer.pending_bytes > 0, world.put()) == (True, "11-13")
+    assert writer.pending_bytes > 0
+    assert upload(env, writer) == [(11, 13)]
 
 
-def test_the_one_after_a_lost_answer_names_what_is_stored(world: RecorderWorld) -> None:
-    """The second try was encrypted anew, and is not what the store has."""
-    world.store.lose_answer(f"-{(MORNING + 10 * SECOND):%Y%m%dT%H%M%SZ}")
+def test_next_segment_links_to_the_stored_segment_after_a_lost_response(
+    env: FakeEnvironment, writer: RecordingWriter
+) -> None:
+    """The retry encrypts the segment again, so its bytes differ from the stored object."""
+    env.store.lose_answer(f"-{(MORNING + 10 * SECOND):%Y%m%dT%H%M%SZ}")
+    writer.add(make_batch(11, seconds=(0, 10)))
     with pytest.raises(StoreUnreachable):
-        bend(world, "add; put")
+        upload(env, writer)
 
-    [first, second] = read_change_log(bend(world, "put; add; put").archive).spans[0].segments
+    upload(env, writer)
+    writer.add(make_batch(12, seconds=(10, 20)))
+    upload(env, writer)
 
-    assert read_segment_header(world.archive, second)[0].previous == read_segment_header(world.archive, first)[1]
+    first, second = read_change_log(env.archive).spans[0].segments
+    _, link_to_first = read_segment_header(env.archive, first)
+    second_header, _ = read_segment_header(env.archive, second)
+    assert second_header.previous == link_to_first
 
 
-def test_a_piece_that_a_full_disk_cut_off_is_added_again(world: RecorderWorld) -> None:
-    """What was written of it stays out of the log: each segment has the digest that its first line names."""
-    world.scratch.capacity_bytes = 27
-    assert world.add() == 18
+def test_batch_truncated_by_a_full_disk_can_be_added_again(env: FakeEnvironment, writer: RecordingWriter) -> None:
+    """The partial write must not reach the log, where it would cause a digest mismatch."""
+    first = make_batch(11, seconds=(0, 10))
+    second = make_batch(12, seconds=(10, 20))
+    assert len(first.payload) == 18
+    env.scratch.capacity_bytes = 27
+    writer.add(first)
     with pytest.raises(LocalStorageFull):
-        world.add()
+        writer.add(second)
 
-    assert bend(world, "scratch.capacity_bytes=None; add").put() == "11-11 12-12"
+    env.scratch.capacity_bytes = None
+    writer.add(second)
 
-
-def test_nothing_grows_over_a_time_that_nobody_saw_and_nothing_is_left_on_disk(world: RecorderWorld) -> None:
-    assert bend(world, "add; add pause=30").put() == "11-11 12-12"
-
-    bend(world, "add pause=30; writer.close")
-
-    assert (list((world.directory / "scratch").iterdir()), world.writer.is_done) == ([], True)
+    assert upload(env, writer) == [(11, 11), (12, 12)]
 
 
-def test_nothing_is_stored_until_there_is_a_snapshot_to_go_behind(world: RecorderWorld) -> None:
-    assert bend(world, "writer.base_snapshot_id=None; add").put() == ""
+def test_does_not_merge_across_a_time_gap_and_removes_its_files_on_close(
+    env: FakeEnvironment, writer: RecordingWriter
+) -> None:
+    writer.add(make_batch(11, seconds=(0, 10)))
+    writer.add(make_batch(12, seconds=(40, 50)))
+    assert upload(env, writer) == [(11, 11), (12, 12)]
 
-    world.writer.set_base(STRETCH, previous=None)
+    writer.add(make_batch(13, seconds=(80, 90)))
+    writer.close()
 
-    assert world.put() == "11-11"
-
-
-def test_a_log_agrees_with_the_snapshot_behind_it_whatever_was_compacted(world: RecorderWorld) -> None:
-    """Each snapshot looks at what came since the one before; no private key is needed for it."""
-    begun = world.digest()
-    world.write(LEASE, EVENT, LEASE, KEY)
-    world.write(EVENT, deletes=True)
-    world.write(LEASE, KEY)
-    world.database.compact(world.database.revision - 1)
-
-    first = world.compared()
-    world.write(LEASE)
-    second = world.compared()
-
-    assert (first.agrees, first.detail, first.stretch) == (True, "", str(world.base.id))
-    assert (first.after, first.up_to, first.records) == (begun, begun + 7, 3)
-    assert (second.agrees, second.after, second.records, world.digests.mismatched_snapshot) == (
-        True,
-        begun + 7,
-        1,
-        None,
-    )
+    assert list((env.directory / "scratch").iterdir()) == []
+    assert writer.is_done
 
 
-def test_a_record_that_differs_is_told_at_once(world: RecorderWorld) -> None:
-    """The recording begins anew behind the snapshot that showed it, which is sound itself."""
-    world.digest()
-    world.write(LEASE)
-    world.write(KEY)
-    world.write(KEY, recorded_value=b"AS IT IS")
+def test_uploads_nothing_until_a_base_snapshot_exists(env: FakeEnvironment, writer: RecordingWriter) -> None:
+    writer.base_snapshot_id = None
+    writer.add(make_batch(11, seconds=(0, 10)))
+    assert upload(env, writer) == []
 
-    compared, snapshot = world.compared(), world.outcome.snapshot
+    writer.set_base(BASE_SNAPSHOT_ID, previous=None)
 
-    assert (compared.agrees, f"revision {world.database.revision}" in compared.detail) == (False, True)
-    assert (snapshot.is_verified, world.digests.mismatched_snapshot) == (True, snapshot)
-    assert "changes.differ" in world.events.names
-    assert any("Recording restarts" in warning for warning in world.outcome.warnings)
+    assert upload(env, writer) == [(11, 11)]
 
-    world.digests.reset(snapshot.id, after=world.database.revision)
-    world.write(LEASE)
-    assert (world.digests.mismatched_snapshot, world.compared().agrees) == (None, True)
+
+@pytest.fixture
+def base(env: FakeEnvironment) -> Snapshot:
+    return env.take().snapshot
+
+
+@pytest.fixture
+def digests(env: FakeEnvironment, base: Snapshot) -> ChangeDigests:
+    digests = ChangeDigests(env.directory)
+    digests.reset(base.id, after=env.database.revision)
+    return digests
+
+
+def write_keys(
+    env: FakeEnvironment,
+    digests: ChangeDigests,
+    *keys: bytes,
+    delete: bool = False,
+    recorded_value: bytes = b"original",
+) -> None:
+    """Write or delete the keys in the database, and add the changes to `digests` as one payload."""
+    first = env.database.revision + 1
+    payload = PayloadWriter()
+    for key in keys:
+        revision = env.database.delete(key) if delete else env.database.put(key, b"original")
+        key_value = env.database.records[-1].stored.replace(b"original", recorded_value)
+        event = message(_1=1, _2=key_value) if delete else message(_2=key_value)
+        payload.add_revision([event], received_ms=revision)
+    digests.add_payload(payload.payload(), first)
+
+
+def take_compared_snapshot(env: FakeEnvironment, digests: ChangeDigests) -> SnapshotOutcome:
+    env.share(env.database)
+    return env.take(hooks=SnapshotHooks(changes=digests))
+
+
+def compare_with_new_snapshot(env: FakeEnvironment, digests: ChangeDigests) -> ComparedChanges:
+    return take_compared_snapshot(env, digests).snapshot.manifest.changes
+
+
+def test_log_matches_the_next_snapshot_despite_compaction(
+    env: FakeEnvironment, digests: ChangeDigests, base: Snapshot
+) -> None:
+    """A snapshot is compared with the changes since the previous snapshot. This needs no private key."""
+    start = env.database.revision
+    write_keys(env, digests, LEASE, EVENT, LEASE, KEY)
+    write_keys(env, digests, EVENT, delete=True)
+    write_keys(env, digests, LEASE, KEY)
+    env.database.compact(env.database.revision - 1)
+
+    first = compare_with_new_snapshot(env, digests)
+    write_keys(env, digests, LEASE)
+    second = compare_with_new_snapshot(env, digests)
+
+    assert first.agrees
+    assert first.detail == ""
+    assert first.stretch == str(base.id)
+    assert first.after == start
+    assert first.up_to == start + 7
+    assert first.records == 3
+    assert second.agrees
+    assert second.after == start + 7
+    assert second.records == 1
+    assert digests.mismatched_snapshot is None
+
+
+def test_reports_a_mismatched_record_and_restarts_from_the_snapshot(
+    env: FakeEnvironment, digests: ChangeDigests
+) -> None:
+    write_keys(env, digests, LEASE)
+    write_keys(env, digests, KEY)
+    write_keys(env, digests, KEY, recorded_value=b"modified")
+
+    outcome = take_compared_snapshot(env, digests)
+
+    snapshot = outcome.snapshot
+    assert not snapshot.manifest.changes.agrees
+    assert f"revision {env.database.revision}" in snapshot.manifest.changes.detail
+    assert snapshot.is_verified
+    assert digests.mismatched_snapshot == snapshot
+    assert "changes.differ" in env.events.names
+    assert any("Recording restarts" in warning for warning in outcome.warnings)
+
+    digests.reset(snapshot.id, after=env.database.revision)
+    write_keys(env, digests, LEASE)
+    assert digests.mismatched_snapshot is None
+    assert compare_with_new_snapshot(env, digests).agrees
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
-def test_a_record_that_only_the_log_has_is_found(world: RecorderWorld, is_compacted: bool) -> None:
-    """A compaction explains what was superseded, and nothing else."""
-    bend(world, "digest").write(LEASE, KEY, LEASE)
+def test_detects_a_record_that_is_missing_from_the_snapshot(
+    env: FakeEnvironment, digests: ChangeDigests, is_compacted: bool
+) -> None:
+    """Compaction removes only superseded records."""
+    write_keys(env, digests, LEASE, KEY, LEASE)
     if is_compacted:
-        world.database.compact(world.database.revision)
-    del world.database.records[-2]
+        env.database.compact(env.database.revision)
+    del env.database.records[-2]
 
-    compared = world.compared()
+    comparison = compare_with_new_snapshot(env, digests)
 
-    assert (compared.agrees, "missing an uncompacted record" in compared.detail) == (False, True)
-
-
-def test_what_the_log_has_not_come_to_is_left_for_the_next_snapshot(world: RecorderWorld) -> None:
-    """A segment is closed every few seconds, and a compaction behind the last one explains nothing yet."""
-    begun = world.digest()
-    world.write(LEASE, KEY)
-    world.database.compact(world.database.put(LEASE, b"in a segment that is not closed yet"))
-
-    compared = world.compared()
-
-    assert (compared.agrees, compared.after, compared.up_to, compared.records) == (True, begun, begun + 2, 1)
+    assert not comparison.agrees
+    assert "missing an uncompacted record" in comparison.detail
 
 
-def test_a_replica_that_takes_over_claims_only_what_it_recorded(world: RecorderWorld) -> None:
-    """Behind a hole, too, comparing begins anew."""
-    bend(world, "digest").write(LEASE, KEY)
-    taken_over_at = world.digest()
-    world.write(LEASE)
-    assert world.compared().after == taken_over_at
+def test_comparison_stops_at_the_last_recorded_revision(env: FakeEnvironment, digests: ChangeDigests) -> None:
+    """A segment is closed every few seconds, so the snapshot and its compaction can be ahead of the log."""
+    start = env.database.revision
+    write_keys(env, digests, LEASE, KEY)
+    env.database.compact(env.database.put(LEASE, b"in a segment that is not closed yet"))
 
-    world.digests.add_payload(b"\xff\xff", world.database.put(LEASE, b""))
-    world.write(LEASE)
-    assert world.compared().after == world.database.revision - 1
+    comparison = compare_with_new_snapshot(env, digests)
+
+    assert comparison.agrees
+    assert comparison.after == start
+    assert comparison.up_to == start + 2
+    assert comparison.records == 1
 
 
-def test_many_changes_wait_on_disk_up_to_a_limit(world: RecorderWorld) -> None:
-    """The oldest ones are forgotten, and the manifest says from where on was compared."""
-    world.digest(max_changes=8, max_in_memory=4)
+def test_comparison_restarts_after_a_takeover_or_a_malformed_payload(
+    env: FakeEnvironment, digests: ChangeDigests, base: Snapshot
+) -> None:
+    write_keys(env, digests, LEASE, KEY)
+    takeover_revision = env.database.revision
+    successor = ChangeDigests(env.directory)
+    successor.reset(base.id, after=takeover_revision)
+    write_keys(env, successor, LEASE)
+    assert compare_with_new_snapshot(env, successor).after == takeover_revision
+
+    successor.add_payload(b"\xff\xff", env.database.put(LEASE, b""))
+    write_keys(env, successor, LEASE)
+    assert compare_with_new_snapshot(env, successor).after == env.database.revision - 1
+
+
+def test_digests_spill_to_disk_up_to_a_limit(env: FakeEnvironment, base: Snapshot) -> None:
+    """The oldest digests are dropped, and the manifest records the revision at which the comparison started."""
+    digests = ChangeDigests(env.directory, max_changes=8, max_in_memory=4)
+    digests.reset(base.id, after=env.database.revision)
     for _ in range(9):
-        world.write(LEASE, KEY)
+        write_keys(env, digests, LEASE, KEY)
 
-    compared = world.compared()
+    comparison = compare_with_new_snapshot(env, digests)
 
-    assert (compared.agrees, compared.records, compared.after) == (True, 10, world.database.revision - 10)
+    assert comparison.agrees
+    assert comparison.records == 10
+    assert comparison.after == env.database.revision - 10
 
 
-def test_a_snapshot_tells_once_when_the_store_was_behind(world: RecorderWorld) -> None:
-    """What waited meanwhile comes in several pieces, and a store that is as slow as ever is not behind."""
-    world.digest()
-    for after, stored in ((0, 11), (10, 22), (20, 400), (200, 402), (390, 404), (404, 414)):
-        world.digests.record_upload(MORNING + after * SECOND, at=MORNING + stored * SECOND)
+def test_only_the_next_snapshot_records_a_period_of_late_uploads(env: FakeEnvironment, digests: ChangeDigests) -> None:
+    """Overlapping late uploads form one period. The normal upload delay does not count."""
+    for since, uploaded in ((0, 11), (10, 22), (20, 400), (200, 402), (390, 404), (404, 414)):
+        digests.record_upload(MORNING + since * SECOND, at=MORNING + uploaded * SECOND)
 
-    assert world.compared().late == (LatePeriod(since=MORNING + 20 * SECOND, until=MORNING + 402 * SECOND),)
-    assert world.compared().late == ()
+    first = compare_with_new_snapshot(env, digests)
+    second = compare_with_new_snapshot(env, digests)
+
+    assert first.late == (LatePeriod(since=MORNING + 20 * SECOND, until=MORNING + 402 * SECOND),)
+    assert second.late == ()

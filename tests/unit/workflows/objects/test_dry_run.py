@@ -1,4 +1,4 @@
-"""An object shown as it was, and compared with what is there, whatever the server has, knows or says."""
+"""Tests for decoding, validating and comparing stored objects with server-side dry runs."""
 
 from __future__ import annotations
 
@@ -6,118 +6,155 @@ from typing import Any
 
 import pytest
 
-from builders.object_restore import TROUBLES, ObjectRestoreHarness
+from builders.object_restore import (
+    CONNECTION_REFUSED,
+    FORBIDDEN,
+    INVALID_SPEC,
+    ObjectRestoreHarness,
+)
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.readable import prepare_for_apply
 from etcd_dr.domain.objects.selector import ObjectSelector
 from etcd_dr.domain.objects.stored import StoredObject
-from etcd_dr.errors import SnapshotDamaged
+from etcd_dr.errors import KubernetesError, SnapshotDamaged
 from etcd_dr.workflows.objects.decode import DecodedObject, show_object
 from etcd_dr.workflows.objects.dry_run import ObjectDiffState, diff_objects, dry_run_plan
 from etcd_dr.workflows.objects.find import MatchedObjects
 from fakes.object_server import FakeObjectServer
-from fakes.objects import document, found, owned, owner
-from rows import bend, rows
+from fakes.objects import document, owned_object, owner, stored_object
 
-DEPLOYMENT = owned("Deployment", "Widget", labels={"app": "shop"}, spec={"replicas": 3})
-
-
-def show(each: StoredObject, world: ObjectRestoreHarness | None) -> DecodedObject:
-    return show_object(each, world and world.server, token="t1")
+DEPLOYMENT = owned_object("Deployment", "Widget", labels={"app": "shop"}, spec={"replicas": 3})
+DEPLOYMENT_DOCUMENT = document(
+    "Deployment", labels={"app": "shop"}, ownerReferences=[owner("Widget")], spec={"replicas": 3}
+)
 
 
-@rows("orders", {"deleted": "", "to who has rights in it alone": "make Namespace/shop; fail forbidden create times=1"})
-def test_object_is_shown_with_the_metadata_that_it_had(world: ObjectRestoreHarness, orders: str) -> None:
-    """And not with those of the dry run by which it is read."""
-    shown = show(DEPLOYMENT, bend(world, orders))
+def show(stored: StoredObject, server: FakeObjectServer | None) -> DecodedObject:
+    return show_object(stored, server, token="t1")
 
-    had = document("Deployment", labels={"app": "shop"}, ownerReferences=[owner("Widget")], spec={"replicas": 3})
-    assert (shown.decode_problem, shown.document, world.server.written) == ("", had, [])
+
+def test_shows_the_original_metadata_instead_of_the_dry_run_metadata(object_restore: ObjectRestoreHarness) -> None:
+    shown = show(DEPLOYMENT, object_restore.server)
+
+    assert shown.decode_problem == ""
+    assert shown.document == DEPLOYMENT_DOCUMENT
+    assert object_restore.server.written == []
+
+
+def test_shows_an_object_to_a_user_with_access_to_only_its_namespace(object_restore: ObjectRestoreHarness) -> None:
+    object_restore.create("Namespace/shop")
+    object_restore.server.fail(FORBIDDEN, call="create", times=1)
+
+    shown = show(DEPLOYMENT, object_restore.server)
+
+    assert shown.decode_problem == ""
+    assert shown.document == DEPLOYMENT_DOCUMENT
+    assert object_restore.server.written == []
 
 
 @pytest.mark.parametrize("has_namespace", [True, False])
 def test_dry_run_failure_is_a_rejection_only_in_the_original_namespace(
-    world: ObjectRestoreHarness, has_namespace: bool
+    object_restore: ObjectRestoreHarness, has_namespace: bool
 ) -> None:
-    secret = found("Secret")
-    plan = bend(world, "make Namespace/shop" if has_namespace else "").plan(found("Namespace/shop"), secret)
+    if has_namespace:
+        object_restore.create("Namespace/shop")
+    secret = stored_object("Secret")
+    plan = object_restore.plan(stored_object("Namespace/shop"), secret)
+    object_restore.server.fail(INVALID_SPEC, call="create", kind="Secret")
 
-    results = dry_run_plan(plan, server=bend(world, "fail invalid create Secret").server, token="t1")
+    results = dry_run_plan(plan, server=object_restore.server, token="t1")
 
-    assert TROUBLES["invalid"].message in results[secret.identity].message
+    assert INVALID_SPEC.message in results[secret.identity].message
     assert results[secret.identity].is_rejected is has_namespace
 
 
-@pytest.mark.parametrize("trouble", ["gone", "forbidden", "invalid"])
-def test_what_no_server_translates_is_shown_by_numbers_with_the_reason(
-    world: ObjectRestoreHarness, trouble: str
+@pytest.mark.parametrize(
+    "error",
+    [
+        pytest.param(CONNECTION_REFUSED, id="unreachable"),
+        pytest.param(FORBIDDEN, id="forbidden"),
+        pytest.param(INVALID_SPEC, id="invalid"),
+    ],
+)
+def test_shows_field_numbers_and_the_error_if_the_server_cannot_decode(
+    object_restore: ObjectRestoreHarness, error: KubernetesError
 ) -> None:
-    shown, alone = show(DEPLOYMENT, bend(world, f"fail {trouble}")), show(DEPLOYMENT, None)
+    object_restore.server.fail(error)
 
-    assert TROUBLES[trouble].message in shown.decode_problem
-    assert (shown.document, shown.document["protobuf"]["fields"]) == (alone.document, {2: {1: 3}})
+    shown = show(DEPLOYMENT, object_restore.server)
+
+    assert error.message in shown.decode_problem
+    assert shown.document == show(DEPLOYMENT, None).document
+    assert shown.document["protobuf"]["fields"] == {2: {1: 3}}
 
 
-@pytest.mark.parametrize("taken", [{"clusterIP": "10.0.0.9"}, {"ports": [{"port": 1, "nodePort": 30080}]}])
-def test_service_is_applied_without_addresses_that_another_one_has(
-    world: ObjectRestoreHarness, taken: dict[str, Any]
+@pytest.mark.parametrize("other_spec", [{"clusterIP": "10.0.0.9"}, {"ports": [{"port": 1, "nodePort": 30080}]}])
+def test_conflicting_service_addresses_are_shown_but_omitted_for_apply(
+    object_restore: ObjectRestoreHarness, other_spec: dict[str, Any]
 ) -> None:
-    """What is shown has them all the same."""
     spec = {"ports": [{"port": 80, "nodePort": 30080}, {"port": 81}], "type": "NodePort"}
-    service = found("Service", spec={**spec, "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]})
-    free = show(service, world)
-    world.make("Service/b", namespace="default", spec=taken)
+    service = stored_object("Service", spec={**spec, "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]})
+    without_conflict = show(service, object_restore.server)
+    object_restore.create("Service/b", namespace="default", spec=other_spec)
 
-    shown = show(service, world)
-    ready, left_out = prepare_for_apply(service, shown.document, needs_addresses=shown.needs_addresses)
+    shown = show(service, object_restore.server)
+    prepared, omitted = prepare_for_apply(service, shown.document, needs_addresses=shown.needs_addresses)
 
-    assert (free.needs_addresses, shown.needs_addresses) == (False, True)
-    assert (shown.document, shown.document["spec"]["clusterIP"]) == (free.document, "10.0.0.9")
-    assert left_out == ("spec.ports[0].nodePort", "spec.clusterIP", "spec.clusterIPs")
-    assert ready["spec"] == {"ports": [{"port": 80}, {"port": 81}], "type": "NodePort"}
+    assert not without_conflict.needs_addresses
+    assert shown.needs_addresses
+    assert shown.document == without_conflict.document
+    assert shown.document["spec"]["clusterIP"] == "10.0.0.9"
+    assert omitted == ("spec.ports[0].nodePort", "spec.clusterIP", "spec.clusterIPs")
+    assert prepared["spec"] == {"ports": [{"port": 80}, {"port": 81}], "type": "NodePort"}
 
 
-def test_deleted_account_is_shown_with_its_tokens_and_applied_without(world: ObjectRestoreHarness) -> None:
+def test_service_account_tokens_are_shown_but_omitted_for_apply(object_restore: ObjectRestoreHarness) -> None:
     secrets = [{"name": "web-token-abcde"}, {"name": "own"}]
-    account = found("ServiceAccount", secrets=secrets)
+    account = stored_object("ServiceAccount", secrets=secrets)
 
-    shown = show(account, world).document
+    shown = show(account, object_restore.server).document
 
-    assert (shown["secrets"], prepare_for_apply(account, shown)[0]["secrets"]) == (secrets, secrets[1:])
-
-
-def test_living_object_without_a_spec_is_shown(world: ObjectRestoreHarness) -> None:
-    """The second field of a StorageClass is a text."""
-    kind, fields = "storage.k8s.io/v1 StorageClass", {"namespace": "", "provisioner": "x/y"}
-    world.serve(kind, "storageclasses")
-    world.make(kind, **fields)
-
-    shown = show(found(kind, **fields), world)
-
-    assert (shown.decode_problem, shown.document["provisioner"]) == ("", "x/y")
+    assert shown["secrets"] == secrets
+    assert prepare_for_apply(account, shown)[0]["secrets"] == secrets[1:]
 
 
-def test_damaged_object_is_told_as_such() -> None:
-    """Its name could still be read, so that it is in the lists."""
+def test_shows_an_existing_object_that_has_no_spec(object_restore: ObjectRestoreHarness) -> None:
+    """Field 2 of a StorageClass is a string instead of a spec message."""
+    kind = "StorageClass"
+    fields = {"apiVersion": "storage.k8s.io/v1", "namespace": "", "provisioner": "x/y"}
+    object_restore.serve(kind, "storageclasses", group="storage.k8s.io")
+    object_restore.create(kind, **fields)
+
+    shown = show(stored_object(kind, **fields), object_restore.server)
+
+    assert shown.decode_problem == ""
+    assert shown.document["provisioner"] == "x/y"
+
+
+def test_showing_a_damaged_object_raises_snapshot_damaged() -> None:
+    """The object's name is still readable, so it appears in listings."""
     with pytest.raises(SnapshotDamaged):
         show(DEPLOYMENT.with_body(ObjectBody(DEPLOYMENT.body.content + b"\x12\x7f")), None)
 
 
-COMPARED = {
-    "of a namespace, what nothing makes again": (ObjectSelector(namespaces=("shop",)), ["bare"]),
-    "the same by its name": (ObjectSelector(names=(("namespace", "shop"),)), ["bare"]),
-    "what controllers write, by its kind": (ObjectSelector(namespaces=("shop",), kinds=("po",)), ["a", "bare"]),
-    "and by its name": (ObjectSelector(names=(("pod", "a"),)), ["a"]),
-}
-
-
-@rows("wanted, deleted", COMPARED)
-def test_what_controllers_write_is_compared_only_where_it_is_asked_for(
-    wanted: ObjectSelector, deleted: list[str]
+@pytest.mark.parametrize(
+    ("selector", "deleted"),
+    [
+        pytest.param(ObjectSelector(namespaces=("shop",)), ["bare"], id="namespace filter"),
+        pytest.param(ObjectSelector(names=(("namespace", "shop"),)), ["bare"], id="namespace by name"),
+        pytest.param(ObjectSelector(namespaces=("shop",), kinds=("po",)), ["a", "bare"], id="pods by kind"),
+        pytest.param(ObjectSelector(names=(("pod", "a"),)), ["a"], id="pod by name"),
+    ],
+)
+def test_diff_includes_controlled_objects_only_if_they_are_selected_explicitly(
+    selector: ObjectSelector, deleted: list[str]
 ) -> None:
-    """To say that nothing differs would be wrong then: nobody has looked."""
-    objects = filter(wanted.matches, (owned("Pod", "Deployment"), found("Pod/bare"), owned("ReplicaSet", "Deployment")))
+    """Skipping an explicitly selected object would wrongly suggest that it is unchanged."""
+    objects = filter(
+        selector.matches,
+        (owned_object("Pod", "Deployment"), stored_object("Pod/bare"), owned_object("ReplicaSet", "Deployment")),
+    )
 
-    told = diff_objects(MatchedObjects(tuple(objects)), wanted, server=FakeObjectServer())
+    diffs = diff_objects(MatchedObjects(tuple(objects)), selector, server=FakeObjectServer())
 
-    assert [(each.identity.name, each.state) for each in told] == [(name, ObjectDiffState.DELETED) for name in deleted]
+    assert [(diff.identity.name, diff.state) for diff in diffs] == [(name, ObjectDiffState.DELETED) for name in deleted]

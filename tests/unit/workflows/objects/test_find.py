@@ -1,4 +1,4 @@
-"""Objects found in a database: alive, just deleted, version by version, and of the right one of several clusters."""
+"""Tests for finding live objects, deleted objects and old versions in a database of one or more clusters."""
 
 from __future__ import annotations
 
@@ -27,206 +27,226 @@ from etcd_dr.workflows.objects.find import (
 from fakes.etcd_history import EtcdHistory
 from fakes.objects import GOING, entry, file_of, owner
 
-SHOP, TEAM = ObjectSelector(namespaces=("shop",)), {"team": "shop"}
+SHOP = ObjectSelector(namespaces=("shop",))
+TEAM = {"team": "shop"}
 
 
-class Cluster(EtcdHistory):
-    """Objects written one after the other, as an API server writes them."""
+class KubernetesHistory(EtcdHistory):
+    """An etcd history with the writes of an API server."""
 
-    def write(self, what: str, **fields: Any) -> bytes:
-        key, value = entry(what, **fields)
+    def write(self, reference: str, **fields: Any) -> bytes:
+        key, value = entry(reference, **fields)
         self.put(key, value)
         return key
 
-    def config(self, name: str, value: str = "1", **fields: Any) -> bytes:
+    def write_config_map(self, name: str, value: str = "1", **fields: Any) -> bytes:
         return self.write(f"ConfigMap/{name}", data={"x": value}, **fields)
 
     def delete_namespace(self, *keys: bytes) -> None:
-        """Delete it as Kubernetes does: a mark first, then what is in it, then the namespace."""
+        """Mark the namespace as terminating, delete its contents and then delete the namespace, as Kubernetes does."""
         namespace = self.write("Namespace/shop", deletionTimestamp=GOING)
-        self.config("a", "written on the way out")
+        self.write_config_map("a", "written while terminating")
         for key in (*keys, namespace):
             self.delete(key)
 
-    def find(self, how: Callable[..., Any], wanted: ObjectSelector = SHOP, *opener: DecryptValue) -> Any:
+    def find(self, finder: Callable[..., Any], selector: ObjectSelector = SHOP, *decrypt: DecryptValue) -> Any:
         with boltdb.open_versions(file_of(self)) as versions:
-            return how(ObjectDatabase(versions, *opener), wanted)
+            return finder(ObjectDatabase(versions, *decrypt), selector)
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    made = Cluster()
-    made.write("Namespace/shop", labels=TEAM)
-    return made
+def cluster() -> KubernetesHistory:
+    history = KubernetesHistory()
+    history.write("Namespace/shop", labels=TEAM)
+    return history
 
 
-def named(name: str, *namespaces: str) -> ObjectSelector:
+def config_map_named(name: str, *namespaces: str) -> ObjectSelector:
     return ObjectSelector(namespaces, names=(("cm", name),))
 
 
 def contents(objects: MatchedObjects) -> dict[str, str]:
-    """Return what the ConfigMaps hold."""
-    return {each.name: decode_locally(each)["data"]["x"] for each in objects.objects if each.kind == "ConfigMap"}
+    """Return `data.x` of every matched ConfigMap, by name."""
+    return {
+        stored.name: decode_locally(stored)["data"]["x"] for stored in objects.objects if stored.kind == "ConfigMap"
+    }
 
 
-def test_living_objects_come_with_their_namespace(cluster: Cluster) -> None:
-    """It may be needed, and is none of those that were asked for."""
-    cluster.config("a")
-    cluster.config("b", namespace="other")
+def test_namespace_of_a_matched_object_is_a_prerequisite(cluster: KubernetesHistory) -> None:
+    cluster.write_config_map("a")
+    cluster.write_config_map("b", namespace="other")
 
     live = cluster.find(find_live, ObjectSelector(namespaces=("shop",), kinds=("cm",)))
 
-    assert (contents(live), [each.name for each in live.prerequisites]) == ({"a": "1"}, ["shop"])
+    assert contents(live) == {"a": "1"}
+    assert [stored.name for stored in live.prerequisites] == ["shop"]
 
 
-def test_deleted_namespace_is_found_as_it_was_before_it_began_to_go(cluster: Cluster) -> None:
-    cluster.delete_namespace(cluster.config("a", "good"), cluster.config("b", "good"))
+def test_finds_the_state_before_a_namespace_started_terminating(cluster: KubernetesHistory) -> None:
+    cluster.delete_namespace(cluster.write_config_map("a", "good"), cluster.write_config_map("b", "good"))
 
-    gone = cluster.find(find_deleted)
+    deleted = cluster.find(find_deleted)
 
-    assert contents(gone) == contents(cluster.find(find_before_deletion)) == {"a": "good", "b": "good"}
-    assert [each.labels for each in gone.objects if each.kind == "Namespace"] == [TEAM]
-    assert {deletion.deleted_with for deletion in gone.deletions.values()} == {"namespace shop", ""}
+    assert contents(deleted) == contents(cluster.find(find_before_deletion)) == {"a": "good", "b": "good"}
+    assert [stored.labels for stored in deleted.objects if stored.kind == "Namespace"] == [TEAM]
+    assert {deletion.deleted_with for deletion in deleted.deletions.values()} == {"namespace shop", ""}
 
 
-def test_deletion_that_began_before_the_compaction_is_undone(cluster: Cluster) -> None:
-    """The object is as it was on its way out. What still hangs there was meant to go, unless it is named."""
-    key, _ = (cluster.config(name, deletionTimestamp=GOING) for name in ("gone", "hangs"))
+def test_finds_a_deletion_that_started_before_the_compaction(cluster: KubernetesHistory) -> None:
+    """Only terminating versions remain. An object that is still terminating is included only if selected by name."""
+    key = cluster.write_config_map("gone", deletionTimestamp=GOING)
+    cluster.write_config_map("stuck", deletionTimestamp=GOING)
     cluster.write("Namespace/shop", labels=TEAM, deletionTimestamp=GOING)
     cluster.compact(cluster.revision)
     cluster.delete(key)
-    cluster.config("hangs", "2", deletionTimestamp=GOING)
+    cluster.write_config_map("stuck", "2", deletionTimestamp=GOING)
     cluster.write("Namespace/shop", labels=TEAM, annotations={"still": "going"}, deletionTimestamp=GOING)
 
-    gone = cluster.find(find_deleted)
+    deleted = cluster.find(find_deleted)
 
-    assert (contents(gone), [each.labels for each in gone.prerequisites]) == ({"gone": "1"}, [TEAM])
-    assert contents(cluster.find(find_deleted, named("hangs"))) == {"hangs": "1"}
+    assert contents(deleted) == {"gone": "1"}
+    assert [stored.labels for stored in deleted.prerequisites] == [TEAM]
+    assert contents(cluster.find(find_deleted, config_map_named("stuck"))) == {"stuck": "1"}
 
 
-def test_namespace_that_was_lost_twice_comes_back_from_both_lives(cluster: Cluster) -> None:
-    cluster.delete_namespace(cluster.config("a", "first"), cluster.config("b", "first"))
+def test_finds_objects_from_both_deletions_of_a_recreated_namespace(cluster: KubernetesHistory) -> None:
+    cluster.delete_namespace(cluster.write_config_map("a", "first"), cluster.write_config_map("b", "first"))
     cluster.write("Namespace/shop", labels={"team": "new"})
-    cluster.delete_namespace(cluster.config("a", "second"))
+    cluster.delete_namespace(cluster.write_config_map("a", "second"))
 
-    gone = cluster.find(find_deleted)
+    deleted = cluster.find(find_deleted)
 
-    assert contents(gone) == {"a": "second", "b": "first"}
-    assert [each.labels for each in gone.prerequisites] == [{"team": "new"}]
+    assert contents(deleted) == {"a": "second", "b": "first"}
+    assert [stored.labels for stored in deleted.prerequisites] == [{"team": "new"}]
 
 
-def test_what_went_with_its_owner_comes_back_with_it(cluster: Cluster) -> None:
-    """The garbage collector deletes it some seconds later, and what it owned itself after that."""
-    keys = [cluster.config("root", uid="root")]
-    for name, above in (("child", "root"), ("leaf", "child")):
-        keys += [cluster.config(name, uid=name, ownerReferences=[owner(f"ConfigMap/{above}", above, controller=False)])]
-    keys += [cluster.config("other")]
-    alive = cluster.find(find_before_deletion, named("root", "shop"))
+def test_finds_dependents_that_were_deleted_with_their_owner(cluster: KubernetesHistory) -> None:
+    """The garbage collector deletes the dependents a few seconds later, one level at a time."""
+    keys = [cluster.write_config_map("root", uid="root")]
+    for name, parent in (("child", "root"), ("leaf", "child")):
+        keys += [
+            cluster.write_config_map(
+                name, uid=name, ownerReferences=[owner(f"ConfigMap/{parent}", parent, controller=False)]
+            )
+        ]
+    keys += [cluster.write_config_map("other")]
+    live = cluster.find(find_before_deletion, config_map_named("root", "shop"))
     for key in keys:
         cluster.delete(key)
 
-    gone = cluster.find(find_deleted, named("root", "shop"))
+    deleted = cluster.find(find_deleted, config_map_named("root", "shop"))
 
-    assert contents(alive) == contents(gone) == {"root": "1", "child": "1", "leaf": "1"}
-    assert [each.deleted_with for each in gone.deletions.values()] == ["", "configmap/root", "configmap/child"]
-
-
-def test_snapshot_has_what_was_deleted_by_itself_only_by_name(cluster: Cluster) -> None:
-    """It may have been meant."""
-    cluster.delete(cluster.config("a"))
-    cluster.config("b")
-
-    assert [contents(cluster.find(find_before_deletion, each)) for each in (SHOP, named("a"))] == [
-        {"b": "1"},
-        {"a": "1"},
+    assert contents(live) == contents(deleted) == {"root": "1", "child": "1", "leaf": "1"}
+    assert [deletion.deleted_with for deletion in deleted.deletions.values()] == [
+        "",
+        "configmap/root",
+        "configmap/child",
     ]
 
 
-def test_versions_of_an_object_go_back_to_the_compaction(cluster: Cluster) -> None:
-    """Each with how often it had been written; a deletion has no object."""
-    cluster.config("a", "1")
-    cluster.config("a", "2")
+def test_individually_deleted_object_in_a_snapshot_must_be_selected_by_name(cluster: KubernetesHistory) -> None:
+    """The deletion may have been intentional."""
+    cluster.delete(cluster.write_config_map("a"))
+    cluster.write_config_map("b")
+
+    assert contents(cluster.find(find_before_deletion, SHOP)) == {"b": "1"}
+    assert contents(cluster.find(find_before_deletion, config_map_named("a"))) == {"a": "1"}
+
+
+def test_versions_of_an_object_go_back_to_the_compaction(cluster: KubernetesHistory) -> None:
+    """Every version has a write count. A deletion has no stored object."""
+    cluster.write_config_map("a", "1")
+    cluster.write_config_map("a", "2")
     cluster.compact(cluster.revision)
-    cluster.delete(cluster.config("a", "3"))
+    cluster.delete(cluster.write_config_map("a", "3"))
 
-    [versions] = cluster.find(versions_of, named("a")).values()
+    [versions] = cluster.find(versions_of, config_map_named("a")).values()
 
-    assert [(each.writes, each.stored is None) for each in versions] == [(0, True), (3, False), (2, False)]
+    assert [(version.writes, version.stored is None) for version in versions] == [(0, True), (3, False), (2, False)]
 
 
-def test_sealed_values_are_opened_with_their_key_or_told_by_its_name(cluster: Cluster) -> None:
-    (key, value), wanted = entry("Secret"), ObjectSelector(names=(("secret", "a"),))
+def test_decrypts_a_value_or_reports_the_name_of_its_encryption_key(cluster: KubernetesHistory) -> None:
+    (key, value) = entry("Secret")
+    selector = ObjectSelector(names=(("secret", "a"),))
     cluster.put(key, b"k8s:enc:aescbc:v1:key1:sealed")
 
-    [closed] = cluster.find(find_live, wanted).objects
-    [opened] = cluster.find(find_live, wanted, lambda each, sealed: value if each == key else sealed).objects
+    [encrypted] = cluster.find(find_live, selector).objects
+    [decrypted] = cluster.find(
+        find_live, selector, lambda etcd_key, ciphertext: value if etcd_key == key else ciphertext
+    ).objects
 
-    assert (closed.encrypted, opened.encrypted, closed.identity) == ("aescbc key1", "", opened.identity)
+    assert encrypted.encrypted == "aescbc key1"
+    assert decrypted.encrypted == ""
+    assert encrypted.identity == decrypted.identity
 
 
-CONFIGS = ObjectSelector(namespaces=("shop",), kinds=("cm",))
+CONFIG_MAPS = ObjectSelector(namespaces=("shop",), kinds=("cm",))
 PREFIXES = ("/k8s", "/k8s/eu/prod", "/k8s/prod.example")
 
 
-def several_clusters() -> Cluster:
-    """Return an etcd of several clusters, each of which had the ConfigMap `settings` of its own, and lost it."""
-    written = Cluster()
+def several_clusters() -> KubernetesHistory:
+    """Return an etcd shared by three clusters. Every cluster has the ConfigMap `kept` and has deleted `settings`."""
+    history = KubernetesHistory()
     for prefix in PREFIXES:
         for name in ("default", "kube-system", "shop"):
-            written.write(f"Namespace/{name}", uid=f"{prefix} {name}", prefix=prefix)
-        written.config("kept", prefix, prefix=prefix)
-        written.delete(written.config("settings", prefix, prefix=prefix))
-    for name in ("default", "kube-system"):  # a definition may be of `namespaces`, too
-        written.write(f"tenancy.example/v1 Namespace/{name}", prefix="/k8s")
-    return written
+            history.write(f"Namespace/{name}", uid=f"{prefix} {name}", prefix=prefix)
+        history.write_config_map("kept", prefix, prefix=prefix)
+        history.delete(history.write_config_map("settings", prefix, prefix=prefix))
+    for name in ("default", "kube-system"):  # A custom resource can also be called `namespaces`.
+        history.write(f"Namespace/{name}", apiVersion="tenancy.example/v1", prefix="/k8s")
+    return history
 
 
 @pytest.fixture
-def shared() -> Iterator[FileVersions]:
+def shared_etcd() -> Iterator[FileVersions]:
     with boltdb.open_versions(file_of(several_clusters())) as versions:
         yield versions
 
 
 @pytest.mark.parametrize("prefix", PREFIXES)
-def test_cluster_of_the_api_server_is_given_its_own_objects(shared: FileVersions, prefix: str) -> None:
-    """Its kube-system has the same uid in both places."""
+def test_selects_the_cluster_by_the_uid_of_its_kube_system_namespace(shared_etcd: FileVersions, prefix: str) -> None:
     choice = ClusterChoice(server_uid=lambda: f"{prefix} kube-system")
-    objects = choice.database(shared)
+    objects = choice.database(shared_etcd)
 
-    assert contents(find_deleted(choice.history(shared), CONFIGS)) == {"settings": prefix}
-    assert contents(find_before_deletion(objects, named("settings"))) == {"settings": prefix}
-    assert contents(find_live(objects, CONFIGS)) == {"kept": prefix}
-    assert contents(find_at(objects, CONFIGS, shared.revision)) == {"kept": prefix}
-    assert {key.startswith(f"{prefix}/configmaps/".encode()) for key in versions_of(objects, CONFIGS)} == {True}
+    assert contents(find_deleted(choice.history(shared_etcd), CONFIG_MAPS)) == {"settings": prefix}
+    assert contents(find_before_deletion(objects, config_map_named("settings"))) == {"settings": prefix}
+    assert contents(find_live(objects, CONFIG_MAPS)) == {"kept": prefix}
+    assert contents(find_at(objects, CONFIG_MAPS, shared_etcd.revision)) == {"kept": prefix}
+    assert {key.startswith(f"{prefix}/configmaps/".encode()) for key in versions_of(objects, CONFIG_MAPS)} == {True}
 
 
-def test_nothing_is_chosen_where_it_is_not_clear_which_is_meant(shared: FileVersions) -> None:
-    """The prefixes are named, and one of them decides."""
-    with pytest.raises(UsageError) as refused:
-        ClusterChoice(server_uid=lambda: "another cluster").database(shared)
+def test_ambiguous_cluster_requires_an_explicit_prefix(shared_etcd: FileVersions) -> None:
+    with pytest.raises(UsageError) as raised:
+        ClusterChoice(server_uid=lambda: "another cluster").database(shared_etcd)
     with pytest.raises(UsageError):
-        ClusterChoice("/registry").history(shared)
+        ClusterChoice("/registry").history(shared_etcd)
 
-    assert all(f"--etcd-prefix {prefix}" in refused.value.next_step for prefix in PREFIXES)
-    assert contents(find_live(ClusterChoice("k8s/eu/prod/").database(shared), CONFIGS)) == {"kept": "/k8s/eu/prod"}
-    assert [each.keys.prefix for each in ClusterChoice().databases(shared)] == list(PREFIXES)
-    living = [
-        decode_locally(each)["data"]["x"] for _, each in ClusterChoice().live_objects(shared) if CONFIGS.matches(each)
+    assert all(f"--etcd-prefix {prefix}" in raised.value.next_step for prefix in PREFIXES)
+    assert contents(find_live(ClusterChoice("k8s/eu/prod/").database(shared_etcd), CONFIG_MAPS)) == {
+        "kept": "/k8s/eu/prod"
+    }
+    assert [database.keys.prefix for database in ClusterChoice().databases(shared_etcd)] == list(PREFIXES)
+    live_values = [
+        decode_locally(stored)["data"]["x"]
+        for _, stored in ClusterChoice().live_objects(shared_etcd)
+        if CONFIG_MAPS.matches(stored)
     ]
-    assert sorted(living) == list(PREFIXES)
-    assert list(ClusterChoice().live_objects(shared, max_buffered=1)) == list(ClusterChoice().live_objects(shared))
+    assert sorted(live_values) == list(PREFIXES)
+    assert list(ClusterChoice().live_objects(shared_etcd, max_buffered=1)) == list(
+        ClusterChoice().live_objects(shared_etcd)
+    )
 
 
-def test_a_member_shows_the_clusters_that_write_and_others_can_be_named(shared: FileVersions) -> None:
-    """It is not asked for all of its keys."""
-    quiet = several_clusters()
-    quiet.compact(quiet.revision)
-    quiet.put(b"/k8s/leases/kube-system/a", b"{}")
+def test_member_detects_only_clusters_with_recent_writes_unless_given_a_prefix(shared_etcd: FileVersions) -> None:
+    """Detection does not read all the keys of a live member."""
+    compacted = several_clusters()
+    compacted.compact(compacted.revision)
+    compacted.put(b"/k8s/leases/kube-system/a", b"{}")
 
-    for known in (ObjectDatabase(shared), ObjectHistory(shared)):
-        assert [(each.keys.prefix, each.uid) for each in known.clusters()] == [
-            (p, f"{p} kube-system") for p in PREFIXES
+    for source in (ObjectDatabase(shared_etcd), ObjectHistory(shared_etcd)):
+        assert [(detected.keys.prefix, detected.uid) for detected in source.clusters()] == [
+            (prefix, f"{prefix} kube-system") for prefix in PREFIXES
         ]
-    with boltdb.open_versions(file_of(quiet)) as member:
-        assert [each.keys.prefix for each in ObjectHistory(member).clusters()] == ["/k8s"]
+    with boltdb.open_versions(file_of(compacted)) as member:
+        assert [detected.keys.prefix for detected in ObjectHistory(member).clusters()] == ["/k8s"]
         assert ClusterChoice("/k8s/eu/prod").history(member).uid == "/k8s/eu/prod kube-system"
