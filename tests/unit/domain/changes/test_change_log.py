@@ -120,6 +120,9 @@ CLOCK_CORRECTED = [segment(FIRST, 101, 160, 0, 9000), segment(SECOND, 161, 170, 
 WINDOW_CASES = [
     pytest.param(LONG, [FIRST], [(0, 600, 101, 700)], id="starts at the first snapshot"),
     pytest.param(SEGMENTS, MISMATCHED, [(60, 100, 161, 200)], id="mismatch causes a gap"),
+    pytest.param(SEGMENTS[:3], MISMATCHED, [], id="mismatch invalidates the entire log"),
+    pytest.param(SEGMENTS[:3], [snapshot_at(60, 130)], [], id="only snapshot is newer than the log"),
+    pytest.param(CLOCK_AHEAD_AT_START, BOTH, [(60, 360, 161, 460)], id="recording started with a wrong clock"),
     pytest.param(
         WITH_GAP,
         BOTH,

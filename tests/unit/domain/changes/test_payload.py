@@ -14,7 +14,10 @@ from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload, revisio
 from etcd_dr.domain.protobuf import MalformedProtobuf, encode_field
 from fakes.objects import message
 
+# Protobuf field numbers in a payload.
+LEASE = 100
 SALT = 103
+
 EVENTS = st.tuples(st.booleans(), st.binary(min_size=1, max_size=300), st.binary(max_size=300))
 REVISIONS = st.lists(st.tuples(st.lists(EVENTS, min_size=1, max_size=4), st.booleans()), min_size=1, max_size=8)
 Revisions = list[tuple[list[tuple[bool, bytes, bytes]], bool]]
@@ -130,3 +133,8 @@ def test_fingerprinting_rejects_a_payload_truncated_within_a_revision() -> None:
 
     with pytest.raises(MalformedProtobuf, match="in the middle of a revision"):
         FingerprintBlock.of(payload[: payload.rindex(b"\x5a")], 50)
+
+
+def test_fingerprinting_rejects_a_malformed_lease() -> None:
+    with pytest.raises(MalformedProtobuf):
+        FingerprintBlock.of(encode_field(LEASE, b"\xff") + ONE_EVENT, 50)
