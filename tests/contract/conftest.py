@@ -1,4 +1,4 @@
-"""What holds for every contract suite."""
+"""Configuration for the contract suites, which run the same tests against fakes and real implementations."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ import pytest
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Leave to CI what needs a cluster of its own: it takes seconds to start, and the double answers alike."""
+    """Mark tests that start a dedicated cluster as slow. In the quick suite, the fake covers the same behavior."""
     if "fresh_cluster" in getattr(item, "fixturenames", ()):
         item.add_marker("slow")

@@ -1,6 +1,6 @@
-"""A kube-apiserver and the fake keep the contract of the port.
+"""The `ApiServer` contract, for the fake and for a real kube-apiserver.
 
-The real server has no controllers, no scheduler and no kubelets here: what they would do is written by hand.
+The real server runs without controllers, a scheduler or kubelets, so the tests simulate their writes.
 """
 
 from __future__ import annotations
@@ -23,61 +23,68 @@ from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.errors import ApiUnreachable, ResourceConflict
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from fakes.kubernetes import FakeKubernetes
+from fakes.loopback import closed_port
 from real.peers.kube_apiserver import KubeApiserver
 
-SECONDS = 30.0
+TIMEOUT_SECONDS = 30.0
 NODE = "cp1"
 _SYSTEM = "/api/v1/namespaces/kube-system"
 _REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Cluster:
     server: ApiServer
-    others: FakeKubernetes | ByHand
+    components: FakeKubernetes | SimulatedComponents
     since: int
 
 
-class ByHand:
-    """Plays the other components of a control plane against a real server."""
+class SimulatedComponents:
+    """Simulates the other Kubernetes components on a real API server, with the method names of `FakeKubernetes`."""
 
     def __init__(self, api: KubernetesApi) -> None:
         self._api = api
-        self._made: list[str] = []
-        self._make(f"{_SYSTEM}/pods", _mirror_pod())
+        self._request_names: list[str] = []
+        self._create_if_missing(f"{_SYSTEM}/pods", _mirror_pod())
         self._api.merge(f"{_SYSTEM}/pods/kube-apiserver-{NODE}/status", {"status": {"hostIP": "10.0.0.1"}})
-        self._make("/api/v1/nodes", {"metadata": {"name": NODE}})
+        self._create_if_missing("/api/v1/nodes", {"metadata": {"name": NODE}})
         self._api.merge(
             f"/api/v1/nodes/{NODE}/status", {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}
         )
-        self._make("/api/v1/namespaces", {"metadata": {"name": "kube-node-lease"}})
-        self.hear_of(NODE)
+        self._create_if_missing("/api/v1/namespaces", {"metadata": {"name": "kube-node-lease"}})
+        self.create_node_lease(NODE)
         subset = {"addresses": [{"ip": "10.0.0.1"}], "ports": [{"name": "https", "port": 6443}]}
-        self._make("/api/v1/namespaces/default/endpoints", {"metadata": {"name": "kubernetes"}, "subsets": [subset]})
+        self._create_if_missing(
+            "/api/v1/namespaces/default/endpoints", {"metadata": {"name": "kubernetes"}, "subsets": [subset]}
+        )
 
-    def hear_of(self, node: str) -> None:
-        self._make("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", {"metadata": {"name": node}})
+    def create_node_lease(self, node: str) -> None:
+        self._create_if_missing(
+            "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", {"metadata": {"name": node}}
+        )
 
-    def lead(self, component: str) -> None:
+    def elect_leader(self, component: str) -> None:
         path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases"
-        self._make(path, {"metadata": {"name": component}})
+        self._create_if_missing(path, {"metadata": {"name": component}})
         spec = {"holderIdentity": f"{component}-of-before", "leaseDurationSeconds": 15}
         self._api.merge(f"{path}/{component}", {"spec": spec})
 
     def make_account(self, name: str) -> None:
-        self._make(f"/api/v1/namespaces/{name}/serviceaccounts", {"metadata": {"name": "default"}})
+        self._create_if_missing(f"/api/v1/namespaces/{name}/serviceaccounts", {"metadata": {"name": "default"}})
 
     def bind(self, name: str, node: str) -> None:
         target = {"apiVersion": "v1", "kind": "Binding", "target": {"kind": "Node", "name": node}}
-        self._make(f"/api/v1/namespaces/{name}/pods/trial/binding", {"metadata": {"name": "trial"}, **target})
+        self._create_if_missing(
+            f"/api/v1/namespaces/{name}/pods/trial/binding", {"metadata": {"name": "trial"}, **target}
+        )
 
     def run(self, name: str) -> None:
-        """As a kubelet says it first: the container has ended, and the phase is still Pending."""
-        ended = {"name": "trial", "image": "any", "imageID": "", "state": {"terminated": {"exitCode": 0}}}
-        self._api.merge(f"/api/v1/namespaces/{name}/pods/trial/status", {"status": {"containerStatuses": [ended]}})
+        """Write a kubelet's first status update, in which the container has exited but the phase is still Pending."""
+        terminated = {"name": "trial", "image": "any", "imageID": "", "state": {"terminated": {"exitCode": 0}}}
+        self._api.merge(f"/api/v1/namespaces/{name}/pods/trial/status", {"status": {"containerStatuses": [terminated]}})
 
     def ask_for_certificate(self, node: str) -> None:
-        """As its kubelet does, and so in its name."""
+        """Request a serving certificate for the node, as its kubelet would."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name.from_rfc4514_string(f"CN=system:node:{node},O=system:nodes")
         names = x509.SubjectAlternativeName([x509.DNSName(node)])
@@ -88,18 +95,18 @@ class ByHand:
             "signerName": "kubernetes.io/kubelet-serving",
             "usages": ["digital signature", "server auth"],
         }
-        self._made.append(f"csr-{uuid.uuid4().hex[:8]}")
-        self._api.create(_REQUESTS, {"metadata": {"name": self._made[-1]}, "spec": spec})
+        self._request_names.append(f"csr-{uuid.uuid4().hex[:8]}")
+        self._api.create(_REQUESTS, {"metadata": {"name": self._request_names[-1]}, "spec": spec})
 
     def approve(self) -> None:
-        for name in self._made:
+        for name in self._request_names:
             condition = {"type": "Approved", "status": "True", "reason": "Test", "message": "test"}
             self._api.merge(f"{_REQUESTS}/{name}/approval", {"status": {"conditions": [condition]}})
 
     def revision(self) -> int:
         return int(self._api.get("/api/v1/namespaces")["metadata"]["resourceVersion"])
 
-    def _make(self, path: str, body: dict[str, Any]) -> None:
+    def _create_if_missing(self, path: str, body: dict[str, Any]) -> None:
         try:
             self._api.create(path, body)
         except ResourceConflict:
@@ -107,7 +114,7 @@ class ByHand:
 
 
 def _mirror_pod() -> dict[str, Any]:
-    container = {"name": "kube-apiserver", "image": "rig.invalid/kube-apiserver:v1", "command": ["kube-apiserver"]}
+    container = {"name": "kube-apiserver", "image": "registry.invalid/kube-apiserver:v1", "command": ["kube-apiserver"]}
     labels = {"component": "kube-apiserver", "tier": "control-plane"}
     return {
         "metadata": {"name": f"kube-apiserver-{NODE}", "labels": labels},
@@ -116,93 +123,101 @@ def _mirror_pod() -> dict[str, Any]:
 
 
 @pytest.fixture(params=[pytest.param("fake"), pytest.param("kubernetes", marks=pytest.mark.slow)])
-def place(request: pytest.FixtureRequest) -> Iterator[Place]:
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     if request.param == "fake":
         fake = FakeKubernetes({NODE: True}, works=False)
-        yield Place(fake.open(ApiAccess("https://10.0.0.1:6443", b"")), fake, fake.since)
+        yield Cluster(fake.open(ApiAccess("https://10.0.0.1:6443", b"")), fake, fake.since)
         return
     running: KubeApiserver = request.getfixturevalue("kube_apiserver")
     admin = open_api(kubeconfig=running.admin_kubeconfig)
-    by_hand = ByHand(admin)
-    since = by_hand.revision()
+    components = SimulatedComponents(admin)
+    since = components.revision()
     for component in ("kube-scheduler", "kube-controller-manager"):
-        by_hand.lead(component)
-    elsewhere = running.admin_kubeconfig.read_bytes().replace(running.url.encode(), b"https://10.255.255.1:6443")
-    server = open_api_server(ApiAccess(running.url, elsewhere))
-    yield Place(server, by_hand, since)
+        components.elect_leader(component)
+    # The kubeconfig points to a closed port, to check that the URL in `ApiAccess` takes precedence.
+    with closed_port() as port:
+        kubeconfig = running.admin_kubeconfig.read_text().replace(running.url, f"https://127.0.0.1:{port}")
+        server = open_api_server(ApiAccess(running.url, kubeconfig.encode()))
+        yield Cluster(server, components, since)
     server.close()
     admin.close()
 
 
-def test_a_new_pod_is_followed_from_the_namespace_to_its_run(place: Place) -> None:
-    """What is missing names the component that must act next."""
+def test_pod_trial_reports_the_component_that_must_act_next(cluster: Cluster) -> None:
     name = f"trial-{uuid.uuid4().hex[:12]}"
-    assert (
-        place.server.failing_ready_checks(deadline=SECONDS) == ()
-    )  # the server that was named answers, not the kubeconfig's own
+    assert cluster.server.failing_ready_checks(deadline=TIMEOUT_SECONDS) == ()
 
-    assert all("account" in place.server.advance_trial(name, deadline=SECONDS).missing for _ in range(2))
-    place.others.make_account(name)
-    assert all("kube-scheduler" in place.server.advance_trial(name, deadline=SECONDS).missing for _ in range(2))
-    place.others.bind(name, NODE)
-    waiting = place.server.advance_trial(name, deadline=SECONDS)
-    assert ("kubelet" in waiting.missing, waiting.node) == (True, NODE)
-    place.others.run(name)
-    done = place.server.advance_trial(name, deadline=SECONDS)
-    assert (done.missing, done.node, done.rejection) == ("", NODE, "")
+    assert all("account" in cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS).missing for _ in range(2))
+    cluster.components.make_account(name)
+    assert all(
+        "kube-scheduler" in cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS).missing for _ in range(2)
+    )
+    cluster.components.bind(name, NODE)
+    waiting = cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+    assert "kubelet" in waiting.missing
+    assert waiting.node == NODE
+    cluster.components.run(name)
+    finished = cluster.server.advance_trial(name, deadline=TIMEOUT_SECONDS)
+    assert finished.missing == ""
+    assert finished.node == NODE
+    assert finished.rejection == ""
 
-    place.server.delete_trial(name, deadline=SECONDS)
-    place.server.delete_trial(name, deadline=SECONDS)
-
-
-def test_a_lead_is_ended_once_and_never_under_a_holder_who_renewed_it(place: Place) -> None:
-    """Two recoveries, or a leader that lives after all, do no harm to one another."""
-    lead = place.server.leader_lease("kube-scheduler", deadline=SECONDS)
-    assert lead is not None
-    assert lead.holder == "kube-scheduler-of-before"
-
-    assert place.server.release_leader_lease(lead, deadline=SECONDS)
-
-    assert not place.server.release_leader_lease(lead, deadline=SECONDS)
-    assert place.server.leader_lease("kube-scheduler", deadline=SECONDS) is None
-    assert place.server.leader_lease("nobody", deadline=SECONDS) is None
+    cluster.server.delete_trial(name, deadline=TIMEOUT_SECONDS)
+    cluster.server.delete_trial(name, deadline=TIMEOUT_SECONDS)
 
 
-def test_what_a_kubelet_said_before_the_data_was_saved_does_not_count(place: Place) -> None:
-    """Its node looks ready in restored data, whatever became of it since."""
-    later = place.since + 1_000_000_000
+def test_releases_a_leader_lease_only_if_it_is_unchanged(cluster: Cluster) -> None:
+    """This protects a concurrent recovery, and a leader that is still running."""
+    lease = cluster.server.leader_lease("kube-scheduler", deadline=TIMEOUT_SECONDS)
+    assert lease is not None
+    assert lease.holder == "kube-scheduler-of-before"
 
-    assert place.server.control_plane_problems(since=0, deadline=SECONDS) == ()
-    assert place.server.unresponsive_nodes(since=0, deadline=SECONDS) == ()
-    assert place.server.unresponsive_nodes(since=later, deadline=SECONDS) == (NODE,)
-    assert place.server.control_plane_problems(since=later, deadline=SECONDS) == (f"node {NODE} is not ready",)
+    assert cluster.server.release_leader_lease(lease, deadline=TIMEOUT_SECONDS)
+
+    assert not cluster.server.release_leader_lease(lease, deadline=TIMEOUT_SECONDS)
+    assert cluster.server.leader_lease("kube-scheduler", deadline=TIMEOUT_SECONDS) is None
+    assert cluster.server.leader_lease("nobody", deadline=TIMEOUT_SECONDS) is None
 
 
-def test_requests_without_an_answer_are_seen_beside_the_nodes(place: Place) -> None:
-    before = place.server.nodes_and_requests(deadline=SECONDS)
-    assert ([(node.name, node.is_ready) for node in before.nodes], before.requests) == ([(NODE, True)], ())
+def test_ignores_node_heartbeats_from_before_the_restore(cluster: Cluster) -> None:
+    """Restored data shows a node as ready even if the node has failed since the snapshot."""
+    later = cluster.since + 1_000_000_000
 
-    place.others.ask_for_certificate(NODE)
+    assert cluster.server.control_plane_problems(since=0, deadline=TIMEOUT_SECONDS) == ()
+    assert cluster.server.unresponsive_nodes(since=0, deadline=TIMEOUT_SECONDS) == ()
+    assert cluster.server.unresponsive_nodes(since=later, deadline=TIMEOUT_SECONDS) == (NODE,)
+    assert cluster.server.control_plane_problems(since=later, deadline=TIMEOUT_SECONDS) == (
+        f"node {NODE} is not ready",
+    )
 
-    [request] = place.server.nodes_and_requests(deadline=SECONDS).requests
+
+def test_lists_nodes_and_pending_certificate_requests(cluster: Cluster) -> None:
+    before = cluster.server.nodes_and_requests(deadline=TIMEOUT_SECONDS)
+    assert [(node.name, node.is_ready) for node in before.nodes] == [(NODE, True)]
+    assert before.requests == ()
+
+    cluster.components.ask_for_certificate(NODE)
+
+    [request] = cluster.server.nodes_and_requests(deadline=TIMEOUT_SECONDS).requests
     assert request.signer == "kubernetes.io/kubelet-serving"
-    place.others.approve()
-    assert place.server.nodes_and_requests(deadline=SECONDS).requests == ()
+    cluster.components.approve()
+    assert cluster.server.nodes_and_requests(deadline=TIMEOUT_SECONDS).requests == ()
 
 
 @pytest.mark.slow
-def test_a_certificate_that_is_refused_is_told_from_a_server_that_is_down(kube_apiserver: KubeApiserver) -> None:
-    """Waiting helps against the second only."""
+def test_distinguishes_a_certificate_error_from_a_stopped_server(kube_apiserver: KubeApiserver) -> None:
+    """Retrying helps only if the server is down."""
     kubeconfig = kube_apiserver.admin_kubeconfig.read_bytes()
-    of_another = kubeconfig.replace(bytes(kube_apiserver.ca), bytes(kube_apiserver.admin_tls.certificate))
+    with_wrong_ca = kubeconfig.replace(bytes(kube_apiserver.ca), bytes(kube_apiserver.admin_tls.certificate))
 
-    assert _reason(kube_apiserver.url, of_another) == "certificate"
-    assert _reason(kube_apiserver.url.replace("127.0.0.1", "127.0.0.2"), kubeconfig) is None
+    assert _unreachable_reason(kube_apiserver.url, with_wrong_ca) == "certificate"
+    with closed_port() as port:
+        assert _unreachable_reason(f"https://127.0.0.1:{port}", kubeconfig) is None
 
 
-def _reason(url: str, kubeconfig: bytes) -> object:
+def _unreachable_reason(url: str, kubeconfig: bytes) -> object:
     server = open_api_server(ApiAccess(url, kubeconfig))
     with pytest.raises(ApiUnreachable) as raised:
-        server.failing_ready_checks(deadline=SECONDS)
+        server.failing_ready_checks(deadline=TIMEOUT_SECONDS)
     server.close()
     return raised.value.context.get("reason")

@@ -1,7 +1,4 @@
-"""What every ChangeFeed and every KeyHistory promises: fakes, files, data directories and real members alike.
-
-A rig is one keyspace that a test writes to. `feed` lends a feed of it, `past` what can be read of it by then.
-"""
+"""The `ChangeFeed` and `KeyHistory` contracts, for fakes, snapshot files, data directories and real members."""
 
 from __future__ import annotations
 
@@ -31,17 +28,20 @@ from fakes.objects import file_of
 from real.peers.local_cluster import LocalCluster, encoded
 from real.snapshot_rig import compact_through
 
-SECONDS = 60.0
-A, B, C = b"/registry/configmaps/shop/a", b"/registry/configmaps/shop/b", b"/registry/namespaces/shop"
+TIMEOUT_SECONDS = 60.0
+A = b"/registry/configmaps/shop/a"
+B = b"/registry/configmaps/shop/b"
+C = b"/registry/namespaces/shop"
 MEMBERS = 1
-"""What is written is compared revision by revision, so nothing may have to be written twice."""
+"""The tests compare exact revisions. A single member has no elections, so no write has to be retried."""
 
 
-class FakeRig:
+class FakeKeyspace:
     def __init__(self) -> None:
         self._cluster = FakeCluster.of_three()
         self._cluster.hold(self._cluster.history)
-        self.write, self.compact = self._cluster.commit, self._cluster.compact
+        self.write = self._cluster.commit
+        self.compact = self._cluster.compact
 
     def lose_leader(self) -> None:
         self._cluster.elect(None)
@@ -54,31 +54,34 @@ class FakeRig:
         del self._cluster.leases[lease]
 
     def feed(self, since: int | None = None) -> AbstractContextManager[ChangeFeed]:
-        return FakeChangeFeeds(self._cluster).open_feed(self._cluster["m1"].endpoint, since=since, deadline=SECONDS)
+        return FakeChangeFeeds(self._cluster).open_feed(
+            self._cluster["m1"].endpoint, since=since, deadline=TIMEOUT_SECONDS
+        )
 
-    def past(self) -> AbstractContextManager[KeyHistory]:
+    def open_history(self) -> AbstractContextManager[KeyHistory]:
         return boltdb.open_versions(file_of(self._cluster.history))
 
 
-class DirectoryRig(FakeDataDirectory):
-    """The database is as old as the last compaction, and the log has what came after it."""
+class DirectoryKeyspace(FakeDataDirectory):
+    """A data directory whose database ends at the last compaction. Later changes are only in the WAL."""
 
     def compact(self, revision: int) -> None:
         super().compact(revision)
         self.purge()
 
-    def past(self) -> AbstractContextManager[KeyHistory]:
+    def open_history(self) -> AbstractContextManager[KeyHistory]:
         return opened(self.path)
 
 
-class MemberRig:
+class MemberKeyspace:
     def __init__(self, cluster: LocalCluster) -> None:
-        self.cluster, self.endpoint = cluster, cluster.endpoints[0]
+        self.cluster = cluster
+        self.endpoint = cluster.endpoints[0]
         self.section = etcd_section(cluster.endpoints, cluster.client_tls)
         self.connector = GrpcEtcdConnector(self.section, clock=SystemClock())
 
     def write(self, *operations: tuple[bytes, bytes | None], lease: int = 0) -> int:
-        """Put, or with None delete, several keys in one transaction; return its revision."""
+        """Write keys in one transaction and return its revision. A value of None deletes the key."""
         changes = [
             {"requestDeleteRange": {"key": encoded(key)}}
             if value is None
@@ -102,15 +105,15 @@ class MemberRig:
             member.kill()
 
     def feed(self, since: int | None = None) -> AbstractContextManager[ChangeFeed]:
-        return self.connector.open_feed(self.endpoint, since=since, deadline=SECONDS)
+        return self.connector.open_feed(self.endpoint, since=since, deadline=TIMEOUT_SECONDS)
 
-    def past(self) -> AbstractContextManager[KeyHistory]:
-        return self.connector.history(self.endpoint, deadline=SECONDS)
+    def open_history(self) -> AbstractContextManager[KeyHistory]:
+        return self.connector.history(self.endpoint, deadline=TIMEOUT_SECONDS)
 
     def snapshot(self) -> AbstractContextManager[KeyHistory]:
         with (
             closing(self.connector.connect(self.endpoint)) as member,
-            member.snapshot(stall_deadline=SECONDS, total_deadline=SECONDS) as stream,
+            member.snapshot(stall_deadline=TIMEOUT_SECONDS, total_deadline=TIMEOUT_SECONDS) as stream,
         ):
             return boltdb.open_versions(b"".join(chunk.blob for chunk in stream))
 
@@ -119,201 +122,233 @@ class MemberRig:
             return gateway.call(path, body)
 
 
-Rig = FakeRig | MemberRig
+Keyspace = FakeKeyspace | MemberKeyspace
 
 
-def taken(feed: ChangeFeed, up_to: int) -> list[ReceivedChanges]:
-    """Return what comes until a revision is there."""
-    found = []
+def receive_until(feed: ChangeFeed, up_to: int) -> list[ReceivedChanges]:
+    """Read from the feed until it has delivered revision `up_to`."""
+    received = []
     for changes in feed:
-        found.append(changes)
+        received.append(changes)
         if changes.last >= up_to:
-            return found
-    raise AssertionError("it ended")
+            return received
+    raise AssertionError(f"the feed ended before revision {up_to}")
 
 
-def changes_of(received: list[ReceivedChanges]) -> list[tuple[int, int, bytes]]:
-    """Return revision, place and key or value of all changes, as whoever builds from them reads them."""
+def decode_changes(received: list[ReceivedChanges]) -> list[tuple[int, int, bytes]]:
+    """Return the revision, sub-revision and record of each change, as read back from a change log payload."""
     writer = PayloadWriter()
     for changes in received:
         for events in changes.revisions:
             writer.add_revision(events, received_ms=1)
-    found = parse_payload(writer.payload(), received[0].first)
-    return [(each.revision, each.sub, each.record) for each in found]
+    parsed = parse_payload(writer.payload(), received[0].first)
+    return [(change.revision, change.sub, change.record) for change in parsed]
 
 
 class ChangeFeedContract:
-    """Heirs bring `rig`, in which nothing else is written."""
+    """Subclasses provide the `keyspace` fixture, which has no other writers."""
 
-    def test_every_revision_comes_once_and_whole(self, rig: Rig) -> None:
-        """A transaction is one revision, whatever it does; the revision that was asked for comes first."""
-        first = rig.write((A, b"1"), (B, b"1"))
+    def test_delivers_each_transaction_once_from_the_requested_revision(self, keyspace: Keyspace) -> None:
+        first = keyspace.write((A, b"1"), (B, b"1"))
 
-        with rig.feed(first) as feed:
-            second, last = rig.write((A, None), (B, b"2")), rig.write((A, b"3"))
-            changes = changes_of(taken(feed, last))
+        with keyspace.feed(first) as feed:
+            second = keyspace.write((A, None), (B, b"2"))
+            last = keyspace.write((A, b"3"))
+            changes = decode_changes(receive_until(feed, last))
 
-        assert [each[:2] for each in changes] == [(first, 0), (first, 1), (second, 0), (second, 1), (last, 0)]
-        assert (feed.initial_position.revision, changes[2][2].endswith(A)) == (first, True)
+        assert [change[:2] for change in changes] == [(first, 0), (first, 1), (second, 0), (second, 1), (last, 0)]
+        assert feed.initial_position.revision == first
+        assert changes[2][2].endswith(A) is True
 
-    def test_without_a_revision_it_begins_with_the_next_one_and_names_leases(self, rig: Rig) -> None:
-        """`opened` says which one was the last before it. A lease that is gone was granted no time."""
-        before, lease = rig.write((A, b"1")), rig.grant(600)
+    def test_starts_at_the_next_revision_by_default_and_reports_leases(self, keyspace: Keyspace) -> None:
+        """The granted TTL of a revoked lease is reported as zero."""
+        before = keyspace.write((A, b"1"))
+        lease = keyspace.grant(600)
 
-        with rig.feed() as feed:
-            [changes] = taken(feed, rig.write((A, b"2"), lease=lease))
-            granted = feed.granted_seconds(lease, deadline=SECONDS)
-            rig.revoke(lease)
-            assert (granted, feed.granted_seconds(lease, deadline=SECONDS)) == (600, 0)
+        with keyspace.feed() as feed:
+            [changes] = receive_until(feed, keyspace.write((A, b"2"), lease=lease))
+            granted = feed.granted_seconds(lease, deadline=TIMEOUT_SECONDS)
+            keyspace.revoke(lease)
+            assert granted == 600
+            assert feed.granted_seconds(lease, deadline=TIMEOUT_SECONDS) == 0
 
-        assert (feed.initial_position.revision, changes.first, len(changes.revisions)) == (before, before + 1, 1)
+        assert feed.initial_position.revision == before
+        assert changes.first == before + 1
+        assert len(changes.revisions) == 1
         assert changes.leases == {lease}
 
-    def test_what_was_compacted_is_said_and_not_left_out(self, rig: Rig) -> None:
-        """The first revision that is still there is named, and a feed can begin with it."""
-        first, _, kept, last = (rig.write((A, b"%d" % number)) for number in range(4))
-        rig.compact(kept)
+    def test_compaction_error_reports_the_first_available_revision(self, keyspace: Keyspace) -> None:
+        first, _, kept, last = (keyspace.write((A, b"%d" % number)) for number in range(4))
+        keyspace.compact(kept)
 
-        with rig.feed(first) as feed, pytest.raises(RevisionUnavailable) as refused:
+        with keyspace.feed(first) as feed, pytest.raises(RevisionUnavailable) as raised:
             next(iter(feed))
-        with rig.feed(kept) as feed:
-            assert taken(feed, last)[0].first == kept
-        assert (refused.value.context["reason"], refused.value.context["revision"]) == ("compacted", kept)
+        with keyspace.feed(kept) as feed:
+            assert receive_until(feed, last)[0].first == kept
+        assert raised.value.context["reason"] == "compacted"
+        assert raised.value.context["revision"] == kept
 
-    def test_a_deletion_that_was_compacted_itself_is_passed_over(self, rig: Rig) -> None:
-        """Where the first revision that is asked for was the last to be compacted, nothing may be left of it."""
-        _, gone = rig.write((A, b"1")), rig.write((A, None))
-        rig.compact(gone)
+    def test_can_start_at_a_compacted_deletion(self, keyspace: Keyspace) -> None:
+        """Compaction can remove a deletion at the compaction revision itself, so the feed may skip that revision."""
+        _ = keyspace.write((A, b"1"))
+        deleted = keyspace.write((A, None))
+        keyspace.compact(deleted)
 
-        with rig.feed(gone) as feed:
-            received = taken(feed, last := rig.write((A, b"2")))
+        with keyspace.feed(deleted) as feed:
+            received = receive_until(feed, last := keyspace.write((A, b"2")))
 
-        assert (received[0].first in (gone, last), received[-1].last) == (True, last)
+        assert received[0].first in (deleted, last)
+        assert received[-1].last == last
 
-    def test_a_revision_that_is_not_there_yet_is_refused(self, rig: Rig) -> None:
-        """Else a cluster that was restored would pass for a quiet one."""
-        with pytest.raises(RevisionUnavailable) as refused, rig.feed(rig.write((A, b"1")) + 10):
-            pytest.fail("it began")
+    def test_rejects_a_future_revision(self, keyspace: Keyspace) -> None:
+        """Otherwise, a cluster that was restored to an older revision would appear idle."""
+        with pytest.raises(RevisionUnavailable) as raised, keyspace.feed(keyspace.write((A, b"1")) + 10):
+            pytest.fail("the feed was opened")
 
-        assert refused.value.context["reason"] == "future"
+        assert raised.value.context["reason"] == "future"
 
-    def test_it_is_cancelled_out_of_a_wait_by_another_thread(self, rig: Rig) -> None:
-        with rig.feed() as feed:
+    def test_another_thread_can_cancel_a_waiting_feed(self, keyspace: Keyspace) -> None:
+        with keyspace.feed() as feed:
             Timer(0.05, feed.cancel).start()
             with pytest.raises(Cancelled):
                 next(iter(feed))
 
-    def test_a_large_transaction_comes_whole(self, rig: Rig) -> None:
-        """Also where more was missed than a request may have."""
-        written = [rig.write((A, bytes(600_000)), (B, bytes(600_000))) for _ in range(4)]
+    def test_delivers_large_transactions_completely(self, keyspace: Keyspace) -> None:
+        """The backlog exceeds etcd's request size limit."""
+        written = [keyspace.write((A, bytes(600_000)), (B, bytes(600_000))) for _ in range(4)]
 
-        with rig.feed(written[0]) as feed:
-            changes = changes_of(taken(feed, written[-1]))
+        with keyspace.feed(written[0]) as feed:
+            changes = decode_changes(receive_until(feed, written[-1]))
 
-        assert [(at, len(record) > 600_000) for at, _, record in changes] == [(at, True) for at in sorted(written * 2)]
+        assert [(revision, len(record) > 600_000) for revision, _, record in changes] == [
+            (revision, True) for revision in sorted(written * 2)
+        ]
 
 
 class TestFake(ChangeFeedContract):
     @pytest.fixture
-    def rig(self) -> FakeRig:
-        return FakeRig()
+    def keyspace(self) -> FakeKeyspace:
+        return FakeKeyspace()
 
 
 @pytest.mark.every_etcd
 class TestMember(ChangeFeedContract):
     @pytest.fixture
-    def rig(self, shared_cluster: LocalCluster) -> MemberRig:
-        return MemberRig(shared_cluster)
+    def keyspace(self, shared_cluster: LocalCluster) -> MemberKeyspace:
+        return MemberKeyspace(shared_cluster)
 
 
-@pytest.mark.parametrize("is_real", [False, True])
-def test_a_member_without_a_leader_ends_a_feed(is_real: bool, fresh_cluster: Callable[..., LocalCluster]) -> None:
-    """It would be silent for ever, and pass for a quiet one."""
-    rig = MemberRig(fresh_cluster(size=3)) if is_real else FakeRig()
-    rig.write((A, b"1"))
+@pytest.mark.parametrize("is_real", [pytest.param(False, id="fake"), pytest.param(True, id="real")])
+def test_feed_fails_if_the_member_loses_its_leader(is_real: bool, fresh_cluster: Callable[..., LocalCluster]) -> None:
+    """Otherwise, the feed would wait forever and the cluster would appear idle."""
+    keyspace = MemberKeyspace(fresh_cluster(size=3)) if is_real else FakeKeyspace()
+    keyspace.write((A, b"1"))
 
-    with rig.feed() as feed:
-        rig.lose_leader()
+    with keyspace.feed() as feed:
+        keyspace.lose_leader()
         with pytest.raises(MemberTimeout):
             next(iter(feed))
 
 
-def test_an_answer_that_is_larger_than_is_taken_comes_in_parts(shared_cluster: LocalCluster) -> None:
-    """Only a change that is too large by itself ends the feed: it is missing, and a snapshot has it."""
-    rig = MemberRig(shared_cluster)
-    connection = partial(MemberConnection, rig.section, rig.endpoint, clock=SystemClock())
-    first, *_ = [rig.write((A, bytes(1_200_000))) for _ in range(4)]
+def test_response_over_the_message_limit_is_delivered_in_fragments(shared_cluster: LocalCluster) -> None:
+    """The feed fails only if a single change exceeds the limit. A snapshot is then needed to capture that change."""
+    keyspace = MemberKeyspace(shared_cluster)
+    connection = partial(MemberConnection, keyspace.section, keyspace.endpoint, clock=SystemClock())
+    first, *_ = [keyspace.write((A, bytes(1_200_000))) for _ in range(4)]
 
     with closing(connection(max_message_bytes=3 << 20)) as member:
-        received = taken(GrpcChangeFeed(member, since=first, deadline=SECONDS), first + 3)
-    with closing(connection(max_message_bytes=1 << 20)) as member, pytest.raises(RevisionUnavailable) as refused:
-        next(iter(GrpcChangeFeed(member, since=first, deadline=SECONDS)))
+        received = receive_until(GrpcChangeFeed(member, since=first, deadline=TIMEOUT_SECONDS), first + 3)
+    with closing(connection(max_message_bytes=1 << 20)) as member, pytest.raises(RevisionUnavailable) as raised:
+        next(iter(GrpcChangeFeed(member, since=first, deadline=TIMEOUT_SECONDS)))
 
-    assert [revision for revision, _, _ in changes_of(received)] == [*range(first, first + 4)]
-    assert refused.value.context == {"reason": "missing", "revision": first}
+    assert [revision for revision, _, _ in decode_changes(received)] == [*range(first, first + 4)]
+    assert raised.value.context == {"reason": "missing", "revision": first}
 
 
-def keeps_its_history(rig: Rig | DirectoryRig, *readers: Callable[[], AbstractContextManager[KeyHistory]]) -> None:
-    """The contract of KeyHistory. It is one life of a keyspace, because only a new member has an empty one."""
+def check_history_contract(
+    keyspace: Keyspace | DirectoryKeyspace, *readers: Callable[[], AbstractContextManager[KeyHistory]]
+) -> None:
+    """Check the `KeyHistory` contract. The steps share one keyspace, because only a new member has an empty one."""
 
     def histories() -> Iterator[KeyHistory]:
         for reader in readers:
             with reader() as history:
                 yield history
 
-    for history in histories():  # nothing was ever written, and nothing is waited for
-        assert (history.revision, history.compact_revision, [*history.changes()], [*history.keys()]) == (1, 0, [], [])
+    for history in histories():  # reading an empty history must not block
+        assert history.revision == 1
+        assert history.compact_revision == 0
+        assert [*history.changes()] == []
+        assert [*history.keys()] == []
 
-    first, second = rig.write((A, b"1"), (B, b"1")), rig.write((A, b"2"), (B, None), (C, b"1"))
-    third, last = rig.write((A, None)), rig.write((A, b"3"))
-    for history in histories():  # the newest first, with how often a key was written since it was made
-        assert (history.revision, history.compact_revision, list(history.keys())) == (last, 0, [A, C])
+    first = keyspace.write((A, b"1"), (B, b"1"))
+    second = keyspace.write((A, b"2"), (B, None), (C, b"1"))
+    third = keyspace.write((A, None))
+    last = keyspace.write((A, b"3"))
+    for history in histories():  # changes are listed newest first, with the key's version number
+        assert history.revision == last
+        assert history.compact_revision == 0
+        assert list(history.keys()) == [A, C]
         assert list(history.changes()) == [
-            *(KeyVersion(A, last, b"3", last, 1), KeyVersion(A, third, None)),
-            *(
-                KeyVersion(C, second, b"1", second, 1),
-                KeyVersion(B, second, None),
-                KeyVersion(A, second, b"2", first, 2),
-            ),
-            *(KeyVersion(B, first, b"1", first, 1), KeyVersion(A, first, b"1", first, 1)),
+            KeyVersion(A, last, b"3", last, 1),
+            KeyVersion(A, third, None),
+            KeyVersion(C, second, b"1", second, 1),
+            KeyVersion(B, second, None),
+            KeyVersion(A, second, b"2", first, 2),
+            KeyVersion(B, first, b"1", first, 1),
+            KeyVersion(A, first, b"1", first, 1),
         ]
         assert history.versions_at({A: first, B: second, C: first}) == {A: KeyVersion(A, first, b"1", first, 1)}
-        assert (history.versions_at({A: second})[A].value, history.versions_at({})) == (b"2", {})
+        assert history.versions_at({A: second})[A].value == b"2"
+        assert history.versions_at({}) == {}
 
-    untouched, kept, last = last, rig.write((B, b"2")), rig.write((A, b"4"))
-    rig.compact(kept)
-    for history in histories():  # the state at the compaction is still there, and what was before is refused
-        assert (history.revision, history.compact_revision) == (last, kept)
+    untouched = last
+    kept = keyspace.write((B, b"2"))
+    last = keyspace.write((A, b"4"))
+    keyspace.compact(kept)
+    for history in histories():  # the compaction revision is readable, but earlier revisions are not
+        assert history.revision == last
+        assert history.compact_revision == kept
         assert [change.revision for change in history.changes()] == [last]
-        assert {key: each.value for key, each in history.versions_at({A: kept, B: kept}).items()} == {A: b"3", B: b"2"}
-        with pytest.raises(RevisionUnavailable) as caught:
+        assert {key: change.value for key, change in history.versions_at({A: kept, B: kept}).items()} == {
+            A: b"3",
+            B: b"2",
+        }
+        with pytest.raises(RevisionUnavailable) as raised:
             history.versions_at({A: untouched})
-        assert caught.value.context["reason"] == "compacted"
+        assert raised.value.context["reason"] == "compacted"
 
-    rig.compact(last)
+    keyspace.compact(last)
     for history in histories():
-        assert (history.revision, history.compact_revision, list(history.changes())) == (last, last, [])
+        assert history.revision == last
+        assert history.compact_revision == last
+        assert list(history.changes()) == []
         assert sorted(history.keys()) == [A, B, C]
 
 
-@pytest.mark.parametrize("is_directory", [False, True])
-def test_file_and_data_directory_keep_a_history(is_directory: bool, tmp_path: Path) -> None:
-    rig = DirectoryRig(tmp_path / "etcd") if is_directory else FakeRig()
+def test_reads_the_history_of_a_snapshot_file() -> None:
+    keyspace = FakeKeyspace()
 
-    keeps_its_history(rig, rig.past)
+    check_history_contract(keyspace, keyspace.open_history)
 
 
-def test_member_and_its_snapshot_keep_a_history(fresh_cluster: Callable[..., LocalCluster]) -> None:
-    """A member sends a thousand revisions at once, and parts of a large answer. A compaction in between is told."""
-    rig = MemberRig(fresh_cluster(size=1))
-    keeps_its_history(rig, rig.past, rig.snapshot)
-    with rig.cluster.gateway() as gateway:
+def test_reads_the_history_of_a_data_directory(tmp_path: Path) -> None:
+    keyspace = DirectoryKeyspace(tmp_path / "etcd")
+
+    check_history_contract(keyspace, keyspace.open_history)
+
+
+def test_reads_the_history_of_a_member_and_its_snapshot(fresh_cluster: Callable[..., LocalCluster]) -> None:
+    """Also covers etcd's batches of 1,000 revisions, fragmented responses, and a compaction between two reads."""
+    keyspace = MemberKeyspace(fresh_cluster(size=1))
+    check_history_contract(keyspace, keyspace.open_history, keyspace.snapshot)
+    with keyspace.cluster.gateway() as gateway:
         large = [gateway.put(A, bytes([number]) * 600_000) for number in range(8)]
         small = [gateway.put(B, b"%d" % number) for number in range(1100)]
 
-    with rig.past() as history:
+    with keyspace.open_history() as history:
         changes = list(history.changes())
-        rig.compact(small[-1])
+        keyspace.compact(small[-1])
         with pytest.raises(RevisionUnavailable):
             history.versions_at({A: large[0]})
 
@@ -321,15 +356,18 @@ def test_member_and_its_snapshot_keep_a_history(fresh_cluster: Callable[..., Loc
     assert {len(change.value) for change in changes if change.key == A} == {600_000}
 
 
-def test_learner_serves_no_feed_and_a_member_that_hangs_no_history(fresh_cluster: Callable[..., LocalCluster]) -> None:
-    rig = MemberRig(fresh_cluster(size=1))
-    learner = rig.cluster.add_learner()
+def test_learner_rejects_a_feed_and_a_paused_member_times_out(fresh_cluster: Callable[..., LocalCluster]) -> None:
+    keyspace = MemberKeyspace(fresh_cluster(size=1))
+    learner = keyspace.cluster.add_learner()
 
-    with pytest.raises(EtcdError) as refused, rig.connector.open_feed(learner.endpoint, since=None, deadline=SECONDS):
-        pytest.fail("it began")
-    rig.cluster.members[0].pause()
-    with pytest.raises(MemberTimeout), rig.connector.history(rig.endpoint, deadline=1.0) as history:
+    with (
+        pytest.raises(EtcdError) as raised,
+        keyspace.connector.open_feed(learner.endpoint, since=None, deadline=TIMEOUT_SECONDS),
+    ):
+        pytest.fail("the feed was opened")
+    keyspace.cluster.members[0].pause()
+    with pytest.raises(MemberTimeout), keyspace.connector.history(keyspace.endpoint, deadline=1.0) as history:
         list(history.changes())
-    rig.cluster.members[0].resume()
+    keyspace.cluster.members[0].resume()
 
-    assert refused.value.context["reason"] == "learner"
+    assert raised.value.context["reason"] == "learner"

@@ -1,4 +1,4 @@
-"""The contract of the envelope, over the fake, over zstd with age, and with keys that only the stock age knows."""
+"""The `Encoder` and `Decoder` contracts, for the fake, for zstd with age, and for age plugin keys."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PLAIN = random.Random(7).randbytes(300_000) + bytes(500_000) + b"the last bytes"
 
 
 class FakeCodecs:
-    """Makers of coders for people, who are named."""
+    """Creates encoders and decoders for the keys of named users."""
 
     def public(self, name: str) -> str:
         return name
@@ -35,14 +35,12 @@ class FakeCodecs:
 
 
 class RealCodecs:
-    """With `age`, Alice has a plug-in, so whatever is encrypted to her goes through that program."""
+    """If `age` is specified, Alice has a plugin key, so data for her is processed by the age program."""
 
     def __init__(self, folder: Path, age: Path | None) -> None:
         identities = {name: pyrage.x25519.Identity.generate() for name in ("alice", "bob", "carol")}
-        self._folder, self._keys = (
-            folder,
-            {name: PluginKey(str(key.to_public()), str(key)) for name, key in identities.items()},
-        )
+        self._folder = folder
+        self._keys = {name: PluginKey(str(key.to_public()), str(key)) for name, key in identities.items()}
         if age:
             (folder / "age").symlink_to(age)
             self._keys["alice"] = install(folder, "software")
@@ -69,9 +67,15 @@ def codecs(request: pytest.FixtureRequest, tmp_path: Path) -> Codecs:
     return FakeCodecs() if request.param == "fake" else RealCodecs(tmp_path, age)
 
 
-@pytest.fixture(params=["zstd and age", "zstd", "age", "plain"])
+COMPRESSED_AND_ENCRYPTED = pytest.param({"compress": True, "recipients": ["alice", "bob"]}, id="zstd and age")
+COMPRESSED = pytest.param({"compress": True, "recipients": []}, id="zstd")
+ENCRYPTED = pytest.param({"compress": False, "recipients": ["alice", "bob"]}, id="age")
+UNENCODED = pytest.param({"compress": False, "recipients": []}, id="plain")
+
+
+@pytest.fixture(params=[COMPRESSED_AND_ENCRYPTED, COMPRESSED, ENCRYPTED, UNENCODED])
 def encoder(request: pytest.FixtureRequest, codecs: Codecs) -> Encoder:
-    return codecs.encoder(*(["alice", "bob"] if "age" in request.param else []), compress="zstd" in request.param)
+    return codecs.encoder(*request.param["recipients"], compress=request.param["compress"])
 
 
 def chunked(body: bytes, size: int = 32_768) -> Iterator[bytes]:
@@ -90,55 +94,75 @@ def decoded(decoder: Decoder, body: bytes, encoder: Encoder) -> bytes:
     return bytes(out)
 
 
-def test_what_was_encoded_is_decoded_to_the_same_bytes_call_after_call(codecs: Codecs, encoder: Encoder) -> None:
-    decoder, files = codecs.decoder("alice"), [PLAIN, b"", b"x"]
+def test_round_trips_several_inputs_with_the_same_codec(codecs: Codecs, encoder: Encoder) -> None:
+    decoder = codecs.decoder("alice")
+    files = [PLAIN, b"", b"x"]
 
     bodies = [encoded(encoder, plain) for plain in files]
 
     assert [decoded(decoder, body, encoder) for body in bodies] == files
 
 
-@pytest.mark.parametrize(("to", "at_hand"), [("alice bob", "bob"), ("bob", "carol alice bob")])
-def test_any_one_recipient_can_open_and_all_identities_are_tried(codecs: Codecs, to: str, at_hand: str) -> None:
-    encoder = codecs.encoder(*to.split())
+@pytest.mark.parametrize(
+    ("recipients", "identities"),
+    [
+        pytest.param(["alice", "bob"], ["bob"], id="several recipients"),
+        pytest.param(["bob"], ["carol", "alice", "bob"], id="several identities"),
+    ],
+)
+def test_decrypts_if_any_identity_matches_any_recipient(
+    codecs: Codecs, recipients: list[str], identities: list[str]
+) -> None:
+    encoder = codecs.encoder(*recipients)
 
-    assert decoded(codecs.decoder(*at_hand.split()), encoded(encoder), encoder) == PLAIN
+    assert decoded(codecs.decoder(*identities), encoded(encoder), encoder) == PLAIN
 
 
-def test_stages_name_what_was_done_in_order_and_a_wrong_identity_is_told_who_could_open(codecs: Codecs) -> None:
-    encoder, public = codecs.encoder("alice", "bob"), (codecs.public("alice"), codecs.public("bob"))
+def test_stages_and_decryption_errors_list_the_recipients(codecs: Codecs) -> None:
+    encoder = codecs.encoder("alice", "bob")
+    public = (codecs.public("alice"), codecs.public("bob"))
 
-    with pytest.raises(DecryptionFailed) as caught:
+    with pytest.raises(DecryptionFailed) as raised:
         decoded(codecs.decoder("carol"), encoded(encoder), encoder)
 
-    assert [(s.name, s.parameters) for s in encoder.stages] == [("zstd", {"level": 1}), ("age", {"recipients": public})]
-    assert all(each in str(caught.value) for each in public)
+    assert [(stage.name, stage.parameters) for stage in encoder.stages] == [
+        ("zstd", {"level": 1}),
+        ("age", {"recipients": public}),
+    ]
+    assert all(recipient in str(raised.value) for recipient in public)
 
 
-def test_without_an_identity_nothing_is_read_and_an_unknown_stage_is_not_guessed_at(codecs: Codecs) -> None:
-    without, able, reads = codecs.decoder(), codecs.decoder("alice"), iter([b"must not be read"])
+def test_rejects_a_missing_identity_and_an_unknown_stage(codecs: Codecs) -> None:
+    without_identity = codecs.decoder()
+    with_identity = codecs.decoder("alice")
+    source = iter([b"must not be read"])
 
-    with pytest.raises(IdentityMissing) as caught:
-        without.decode(reads, len, stages=codecs.encoder("alice").stages, subject=SUBJECT, limit_bytes=10)
+    with pytest.raises(IdentityMissing) as raised:
+        without_identity.decode(source, len, stages=codecs.encoder("alice").stages, subject=SUBJECT, limit_bytes=10)
     with pytest.raises(UnsupportedFormat):
-        able.decode(iter([b"x"]), len, stages=(StageFacts(name="brotli-9000"),), subject=SUBJECT, limit_bytes=10)
+        with_identity.decode(
+            iter([b"x"]), len, stages=(StageFacts(name="brotli-9000"),), subject=SUBJECT, limit_bytes=10
+        )
 
-    assert (caught.value.subject, list(reads)) == (SUBJECT, [b"must not be read"])
-    assert (without.has_identities, able.has_identities) == (False, True)
+    assert raised.value.subject == SUBJECT
+    assert list(source) == [b"must not be read"]
+    assert without_identity.has_identities is False
+    assert with_identity.has_identities is True
 
 
-@pytest.mark.parametrize("encoder", ["zstd and age", "zstd", "age"], indirect=True)
-def test_envelope_that_is_cut_empty_or_followed_by_more_is_damaged(codecs: Codecs, encoder: Encoder) -> None:
+@pytest.mark.parametrize("encoder", [COMPRESSED_AND_ENCRYPTED, COMPRESSED, ENCRYPTED], indirect=True)
+def test_rejects_truncated_or_empty_input_and_trailing_bytes(codecs: Codecs, encoder: Encoder) -> None:
     body = encoded(encoder)
 
-    for spoiled in (*(body[:-cut] for cut in (1, 17, 5_000, 250_000)), b"", body + b"x", body + b"more bytes" * 10_000):
-        with pytest.raises(SnapshotDamaged) as caught:
-            decoded(codecs.decoder("alice"), spoiled, encoder)
-        assert caught.value.subject == SUBJECT
+    for damaged in (*(body[:-cut] for cut in (1, 17, 5_000, 250_000)), b"", body + b"x", body + b"more bytes" * 10_000):
+        with pytest.raises(SnapshotDamaged) as raised:
+            decoded(codecs.decoder("alice"), damaged, encoder)
+        assert raised.value.subject == SUBJECT
 
 
-def test_no_more_than_the_limit_is_written(codecs: Codecs, encoder: Encoder) -> None:
-    chunks, out = chunked(encoded(encoder)), bytearray()
+def test_stops_decoding_at_the_size_limit(codecs: Codecs, encoder: Encoder) -> None:
+    chunks = chunked(encoded(encoder))
+    out = bytearray()
 
     with pytest.raises(SnapshotDamaged):
         codecs.decoder("alice").decode(
@@ -149,27 +173,27 @@ def test_no_more_than_the_limit_is_written(codecs: Codecs, encoder: Encoder) -> 
 
 
 @pytest.mark.parametrize("failure", [RuntimeError("gone"), OSError(28, "No space"), KeyboardInterrupt()], ids=repr)
-def test_what_source_or_target_raises_passes_through_as_it_is(
+def test_propagates_source_and_target_errors_unchanged(
     codecs: Codecs, encoder: Encoder, failure: BaseException
 ) -> None:
-    """A broken download or a full disk is no damage, and no finished upload, not even in the very last write."""
+    """A failed download or a full disk must not be reported as corruption or as success, even in the last write."""
     decode = partial(codecs.decoder("alice").decode, stages=encoder.stages, subject=SUBJECT, limit_bytes=len(PLAIN))
     small = b"so small that one write holds everything"
 
-    def breaking(body: bytes) -> Iterator[bytes]:
+    def failing_source(body: bytes) -> Iterator[bytes]:
         yield from chunked(body)
         raise failure
 
-    def refuse(data: bytes) -> None:
+    def failing_write(data: bytes) -> None:
         raise failure
 
     body = encoded(encoder)
-    for code, source, target in (
-        (encoder.encode, breaking(PLAIN), len),
-        *((encoder.encode, chunked(plain), refuse) for plain in (PLAIN, small)),
-        *((decode, breaking(body[:size]), len) for size in (0, 100_000)),
-        *((decode, chunked(each), refuse) for each in (body, encoded(encoder, small))),
+    for transform, source, target in (
+        (encoder.encode, failing_source(PLAIN), len),
+        *((encoder.encode, chunked(plain), failing_write) for plain in (PLAIN, small)),
+        *((decode, failing_source(body[:size]), len) for size in (0, 100_000)),
+        *((decode, chunked(envelope), failing_write) for envelope in (body, encoded(encoder, small))),
     ):
-        with pytest.raises(type(failure)) as caught:
-            code(source, target)
-        assert caught.value is failure
+        with pytest.raises(type(failure)) as raised:
+            transform(source, target)
+        assert raised.value is failure

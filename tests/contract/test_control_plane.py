@@ -1,17 +1,14 @@
-"""What every control-plane node promises: the fake, local processes, static pods, systemd units and pods alike.
+"""The `Node` contract, for the fake, local processes, static pods, systemd units and pods.
 
-A `Rig` is one node with the few things that a test does to it from outside. The suite is two classes, for a node's
-processes and for its data; each heir brings another rig, and adds what is particular to its platform. Far nodes are
-reached through a real sshd and run real etcd. Every test has a recovery of its own, and its node is brought back to
-how it was.
+`ProcessContract` covers a node's processes, and `DataContract` covers its files. Each platform's subclass provides the
+`machine` fixture, which observes and modifies the node without using the adapter. Remote nodes run real etcd behind a
+real sshd. Every test uses a new recovery ID, and the node is reset afterward.
 """
 
 from __future__ import annotations
 
 import contextlib
-import inspect
 import io
-import itertools
 import os
 import shutil
 import subprocess
@@ -25,14 +22,13 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
-import psutil
 import pytest
 import yaml
 
 from builders.environment import FakeEnvironment
+from contract.machines import FakeMachine, Machine, PodMachine, RealMachine, RecoveryNode
 from etcd_dr.adapters.companions import NodeCompanionSource
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.processes import command_line
 from etcd_dr.config.layers import resolve_target
 from etcd_dr.config.load import parse_config
 from etcd_dr.domain.nodes.report import NodeReport
@@ -40,316 +36,142 @@ from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.errors import Cancelled, ConfigError, FileUnreadable, NodeFault, NodeUnreachable
 from etcd_dr.hints import hint_commands
-from etcd_dr.ports.control_plane import ControlPlane, Node
+from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.wiring.members import open_control_plane
-from fakes.control_plane import FakeControlPlane
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.pods import EtcdSet
 from real.peers.control_planes import Plane, local_plane, static_pod_plane, systemd_plane, wait_for
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
 
-_numbers = itertools.count(1)
-
-
-class Recovering:
-    """A node as one recovery uses it: each call has a deadline, and the recovery's id where it takes one."""
-
-    def __init__(self, node: Node, recovery_id: str = "") -> None:
-        self._node, self.name = node, node.name
-        self.id = recovery_id or f"contract-{next(_numbers)}"
-
-    def __getattr__(self, name: str) -> Callable[..., Any]:
-        call = getattr(self._node, name)
-        ours = {"recovery_id": self.id} if "recovery_id" in inspect.signature(call).parameters else {}
-        return partial(call, deadline=60, **ours)
-
-    def read(self, path: str) -> bytes | None:
-        return self.read_file(path, limit_bytes=100)
-
-
-class FakeRig:
-    has_kubelet = True
-
-    def __init__(self, directory: Path) -> None:
-        self._node = FakeControlPlane.of("cp1").node("cp1")
-        self.node = Recovering(self._node)
-        self.directory = directory
-        self.delete_files, self.delete_wal = self._node.delete_files, self._node.delete_wal
-
-    def etcd_runs(self) -> bool:
-        return self._node.is_running
-
-    def writer_runs(self) -> bool:
-        return self._node.writers["kube-apiserver"]
-
-    def let_writer_say(self, line: str) -> None:
-        self._node.writer_logs["kube-apiserver"] = (line,)
-
-    def database(self) -> bytes:
-        return self._node.data.database if self._node.data is not None else b""
-
-    def wipe(self) -> None:
-        self._node.data = None
-
-    @contextlib.contextmanager
-    def forced_new_cluster(self) -> Iterator[str]:
-        """Leave --force-new-cluster in the node's settings, and yield a part of the place where it stands."""
-        assert self._node.launch is not None
-        self._node.launch = replace(self._node.launch, forces_new_cluster="somewhere, line 1")
-        yield "somewhere"
-
-    def build(self) -> Path:
-        """Return a whole data directory that was made here."""
-        for name in ("snap/db", "wal/0.wal"):
-            file = self.directory / "built" / "member" / name
-            file.parent.mkdir(parents=True)
-            file.write_bytes(b"restored")
-        return self.directory / "built"
-
-    def joins(self) -> bool:
-        """Say whether etcd was started to join."""
-        return self._node.joins is not None
-
-
-class RealRig:
-    """The first node of a real control plane; `files` is what its logins see at /mnt."""
-
-    def __init__(self, plane: Plane, directory: Path) -> None:
-        self.plane, self.member, self.directory = plane, plane.cluster.members[0], directory
-        self.node = Recovering(plane.control.nodes[0])
-        self.files = plane.directory / self.member.name
-        self.has_kubelet = plane.control.platform == "static-pod"
-        self._pid = self.member.pid
-
-    def etcd_runs(self) -> bool:
-        return self.member.is_running
-
-    def writer_runs(self) -> bool:
-        return self.plane.writer_runs(self.member.name)
-
-    def let_writer_say(self, line: str) -> None:
-        [log] = self.plane.cluster.directory.rglob("*kube-apiserver*.log")
-        with log.open("a") as file:
-            file.write(f"{line}\n")
-
-    def database(self) -> bytes:
-        return (self.member.data_dir / "member" / "snap" / "db").read_bytes()
-
-    def wipe(self) -> None:
-        self.member.data_dir.rename(self.directory / "wiped")
-
-    def delete_files(self, part: str = "") -> None:
-        shutil.copytree(self.member.data_dir, self.directory / "wiped")
-        shutil.rmtree(self.member.data_dir / part)
-        self._pid = None  # it has to be started anew
-
-    def delete_wal(self) -> None:
-        self.delete_files("member/wal")
-
-    def forced_new_cluster(self) -> contextlib.AbstractContextManager[str]:
-        return self.plane.changed_settings(self.member.name, "--force-new-cluster")
-
-    def build(self) -> Path:
-        return shutil.copytree(self.member.data_dir, self.directory / "built")
-
-    def joins(self) -> bool:
-        return "--initial-cluster-state=existing" in command_line(self.member.pid or 0)
-
-    def set_aside_for_large_data(self) -> Path:
-        """Return a copy of the data that takes long enough to arrive for somebody to act meanwhile."""
-        self.node.stop_etcd()
-        built = self.build()
-        with (built / "member" / "large").open("wb") as file:
-            file.truncate(128 << 20)
-        self.node.set_data_aside()
-        return built
-
-    def arriving(self) -> set[Path]:
-        """Return the directories in which data has begun to arrive."""
-        while True:
-            with contextlib.suppress(FileNotFoundError):  # a new transfer removes the previous partial directory
-                return {each.parents[1] for each in self.member.data_dir.parent.glob("*.partial-*/member/*")}
-
-    def bring_back(self) -> None:
-        self.node.lift_fence()
-        if self.member.pid == self._pid:
-            return
-        self.node.stop_etcd()
-        self.node.revert_data()
-        if (self.directory / "wiped").exists():
-            shutil.rmtree(self.member.data_dir, ignore_errors=True)
-            (self.directory / "wiped").rename(self.member.data_dir)
-        self.node.restore_launch_settings()
-        self.node.start_etcd()
-        self.member.wait_until_healthy()
-
-
-class PodsRig:
-    """The one pod of a set. Its etcd is a process of this computer, and its volume a directory."""
-
-    has_kubelet = False
-
-    def __init__(self, etcd: EtcdSet, node: Node, directory: Path) -> None:
-        self.etcd, self.node, self.directory = etcd, Recovering(node), directory
-        self.data = etcd.data_of(node.name)
-
-    def _words(self) -> list[str]:
-        token = f"--initial-cluster-token=etcd-{self.etcd.namespace}"
-        lines = (each.info["cmdline"] or [] for each in psutil.process_iter(["cmdline"]))
-        return next((words for words in lines if token in words), [])
-
-    def etcd_runs(self) -> bool:
-        return bool(self._words())
-
-    def joins(self) -> bool:
-        return "--initial-cluster-state=existing" in self._words()
-
-    def database(self) -> bytes:
-        return (self.data / "member" / "snap" / "db").read_bytes()
-
-    def wipe(self) -> None:
-        (self.data / "member.etcd-dr-earlier").mkdir(exist_ok=True)  # as a recovery leaves it
-        for part in ("member", "wal"):
-            (self.data / part).rename(self.data.parent / part)
-
-    def build(self) -> Path:
-        shutil.copytree(self.data / "member", self.directory / "built" / "member")
-        return shutil.copytree(self.data / "wal", self.directory / "built" / "member" / "wal").parents[1]
-
-    @contextlib.contextmanager
-    def forced_new_cluster(self) -> Iterator[str]:
-        self.etcd.patch("add", "/template/spec/containers/0/args/0", "--force-new-cluster")
-        yield "template"
-        self.etcd.patch("remove", "/template/spec/containers/0/args/0")
-
-    def bring_back(self) -> None:
-        self.node.stop_etcd()
-        self.node.revert_data()
-        for part in {"member", "wal"} & {each.name for each in self.data.parent.iterdir()}:
-            (self.data.parent / part).rename(self.data / part)
-        self.node.restore_launch_settings()
-        self.node.start_etcd()
-        self.etcd.wait_until_ready()
-
-
-Rig = FakeRig | RealRig | PodsRig
-
 
 @pytest.fixture
-def node(rig: Rig) -> Recovering:
-    return rig.node
+def node(machine: Machine) -> RecoveryNode:
+    return machine.node
 
 
 class ProcessContract:
-    """What is seen of etcd and the writers, and how they end and start. Heirs bring the fixture `rig`."""
+    """Inspecting, stopping and starting etcd and its writers, such as kube-apiserver."""
 
-    def test_look_at_a_running_node_whose_kubelet_was_restarted(self, rig: Rig, node: Recovering) -> None:
-        """A young etcd writes its version some seconds after its start, and no look reads what is written meanwhile."""
-        assert node.restart_kubelet() is rig.has_kubelet
-        sight = next(sight for sight in (node.inspect() for _ in range(50)) if sight.data.peek is not None)
+    def test_inspects_a_running_node_after_a_kubelet_restart(self, machine: Machine, node: RecoveryNode) -> None:
+        """A new etcd writes its version a few seconds after it starts, and `peek` is None during a concurrent write."""
+        assert node.restart_kubelet() is machine.has_kubelet
+        report = next(report for report in (node.inspect() for _ in range(50)) if report.data.peek is not None)
 
-        assert sight.is_running is node.is_etcd_running() is rig.etcd_runs() is True
-        assert sight.data.directory == sight.etcd.data_dir
-        assert (sight.data.exists, sight.data.has_wal, sight.data.damage) == (True, True, "")
-        assert all((sight.etcd.peer_urls, sight.data.cluster_id, sight.data.member_id, sight.etcd_version))
-        assert sight.data.peek.revision >= 1
-        assert sight.data.peek.peer_urls[sight.data.member_id] == sight.etcd.peer_urls
-        assert sight.disk
+        assert report.is_running is node.is_etcd_running() is machine.is_etcd_running() is True
+        assert report.data.directory == report.etcd.data_dir
+        assert report.data.exists is True
+        assert report.data.has_wal is True
+        assert report.data.damage == ""
+        assert all((report.etcd.peer_urls, report.data.cluster_id, report.data.member_id, report.etcd_version))
+        assert report.data.peek.revision >= 1
+        assert report.data.peek.peer_urls[report.data.member_id] == report.etcd.peer_urls
+        assert report.disk
         assert node.free_disk_bytes()
-        self.check_machine(rig, sight)
+        self.check_machine(machine, report)
 
-    def check_machine(self, rig: Rig, sight: NodeReport) -> None:
-        assert "127.0.0.1" in sight.addresses
-        assert (sight.writers, rig.writer_runs()) == ({"kube-apiserver": True}, True)
+    def check_machine(self, machine: Machine, report: NodeReport) -> None:
+        assert "127.0.0.1" in report.addresses
+        assert report.writers == {"kube-apiserver": True}
+        assert machine.is_writer_running() is True
 
-    def test_writers_are_fenced_come_back_and_have_logs_under_these_names(self, rig: Rig, node: Recovering) -> None:
-        """Both may be repeated, and say the same each time. A log says why a writer does not come back."""
-        first, again, ran = node.fence_writers(), node.fence_writers(), rig.writer_runs()
-        back, back_again = node.lift_fence(), node.lift_fence()
-        wait_for(rig.writer_runs)
-        rig.let_writer_say("panic: no certificate")
-        log = node.writer_log(first[-1])
+    def test_fences_and_restarts_writers_and_reads_their_logs(self, machine: Machine, node: RecoveryNode) -> None:
+        """Both operations are idempotent. The log is needed to explain why a writer fails to restart."""
+        fenced = node.fence_writers()
+        assert "kube-apiserver" in fenced
+        assert node.fence_writers() == fenced
+        assert not machine.is_writer_running()
 
-        assert "kube-apiserver" in first
-        assert first == again == back[::-1] == back_again[::-1]
-        assert not ran
+        for _ in range(2):
+            assert node.lift_fence() == fenced[::-1]
+        wait_for(machine.is_writer_running)
+
+        machine.append_writer_log("panic: no certificate")
+        log = node.writer_log(fenced[-1])
         assert log[-1].endswith("panic: no certificate")
         assert not any("default endpoints" in line for line in log)
         assert node.writer_log("coredns") == ()
 
-    def test_etcd_stops_is_looked_at_and_starts_and_each_may_be_asked_again(self, rig: Rig, node: Recovering) -> None:
-        """The second stop says what the first one did: the command may have been killed before it wrote that down."""
-        assert (node.stop_etcd(), rig.etcd_runs(), node.stop_etcd()) == (True, False, True)
-        sight = node.inspect()
+    def test_stopping_and_starting_etcd_are_idempotent(self, machine: Machine, node: RecoveryNode) -> None:
+        """The second stop repeats the first result, because the command may have been killed before recording it."""
+        assert node.stop_etcd() is True
+        assert machine.is_etcd_running() is False
+        assert node.stop_etcd() is True
+        report = node.inspect()
 
-        assert sight.is_running is node.is_etcd_running() is False
-        assert (sight.data.damage, sight.data.database_bytes) == ("", len(rig.database()))
-        assert sight.data.peek.revision >= 1
-        assert sight.data.peek.consistent_index
+        assert report.is_running is node.is_etcd_running() is False
+        assert report.data.damage == ""
+        assert report.data.database_bytes == len(machine.database())
+        assert report.data.peek.revision >= 1
+        assert report.data.peek.consistent_index
         for _ in range(2):
             node.start_etcd()
-            assert rig.etcd_runs()
+            assert machine.is_etcd_running()
 
-    def test_etcd_is_started_to_join_until_the_same_recovery_restores_its_launch(
-        self, rig: Rig, node: Recovering
+    def test_join_settings_apply_until_the_same_recovery_removes_them(
+        self, machine: Machine, node: RecoveryNode
     ) -> None:
         launch = node.inspect().etcd
         node.stop_etcd()
 
         node.start_etcd(joins={launch.member_name: launch.peer_urls})
         node.restore_launch_settings(recovery_id=f"{node.id}-other")
-        assert rig.joins()
+        assert machine.was_started_to_join()
         node.stop_etcd()
         node.restore_launch_settings()
         node.restore_launch_settings()
         node.start_etcd()
 
-        assert not rig.joins()
+        assert not machine.was_started_to_join()
         assert node.inspect().etcd == launch
 
-    def test_forced_new_cluster_is_never_started(self, rig: Rig, node: Recovering) -> None:
-        """It would throw the other members out; where it stands is told, and a start does nothing."""
+    def test_does_not_start_etcd_with_force_new_cluster(self, machine: Machine, node: RecoveryNode) -> None:
+        """The flag would remove all other members."""
         node.stop_etcd()
 
-        with rig.forced_new_cluster() as place:
-            assert place in node.inspect().etcd.forces_new_cluster
+        with machine.forced_new_cluster() as location:
+            assert location in node.inspect().etcd.forces_new_cluster
             with pytest.raises(NodeFault, match="force-new-cluster"):
                 node.start_etcd()
-            assert not rig.etcd_runs()
+            assert not machine.is_etcd_running()
 
 
 class DataContract:
-    """What is done with etcd's data and other files. Heirs bring the fixture `rig`."""
+    """Reading, replacing and reverting etcd's data directory and other files."""
 
     @pytest.fixture
     def files(self, tmp_path: Path) -> Path:
-        """A directory of the node in which nothing lies yet."""
+        """An empty directory on the node."""
         return tmp_path
 
-    def test_data_is_copied_off_as_it_lies_there(self, rig: Rig, node: Recovering) -> None:
-        """The database byte for byte, and all of it as a tar archive with names from the root."""
+    def test_exports_the_database_and_the_data_directory_unchanged(self, machine: Machine, node: RecoveryNode) -> None:
+        """Paths in the tar archive are relative to the file system root."""
         node.stop_etcd()
-        directory, database, archive = node.inspect().data.directory, io.BytesIO(), io.BytesIO()
+        directory = node.inspect().data.directory
+        database = io.BytesIO()
+        archive = io.BytesIO()
 
         node.read_database(database.write)
         node.export_data(archive.write)
 
-        with tarfile.open(fileobj=io.BytesIO(archive.getvalue())) as opened:
-            exported = opened.extractfile(f"{directory.lstrip('/')}/member/snap/db")
+        with tarfile.open(fileobj=io.BytesIO(archive.getvalue())) as tar:
+            exported = tar.extractfile(f"{directory.lstrip('/')}/member/snap/db")
             assert exported is not None
-            assert exported.read() == database.getvalue() == rig.database()
-            assert any(name.endswith(".wal") for name in opened.getnames())
+            assert exported.read() == database.getvalue() == machine.database()
+            assert any(name.endswith(".wal") for name in tar.getnames())
 
-    def test_data_is_never_replaced_but_set_aside_once_and_comes_back(self, rig: Rig, node: Recovering) -> None:
-        """Also where nothing was placed, as half a directory is not: a recovery may be aborted anywhere."""
+    def test_existing_data_must_be_set_aside_and_can_be_reverted(self, machine: Machine, node: RecoveryNode) -> None:
+        """A recovery can be aborted at any step, so reverting also works after incomplete data was rejected."""
         node.stop_etcd()
-        built, before = rig.build(), rig.database()
+        built = machine.build_data_directory()
+        before = machine.database()
         with pytest.raises(NodeFault):
             node.place_data(built)
-        assert rig.database() == before
+        assert machine.database() == before
 
-        first, again, data = node.set_data_aside(), node.set_data_aside(), node.inspect().data
+        first = node.set_data_aside()
+        again = node.set_data_aside()
+        data = node.inspect().data
         shutil.rmtree(built / "member" / "wal")
         with pytest.raises(FileUnreadable):
             node.place_data(built)
@@ -359,87 +181,98 @@ class DataContract:
         assert data.is_empty
         assert first in data.set_aside
         assert node.revert_data()
-        assert rig.database() == before
+        assert machine.database() == before
 
-    def test_data_is_placed_whole_and_once_and_what_else_lies_there_stays(self, rig: Rig, node: Recovering) -> None:
-        """What was placed is never taken for what was there. Without its key etcd could not be started."""
+    def test_placing_data_is_idempotent_and_keeps_unrelated_files(self, machine: Machine, node: RecoveryNode) -> None:
+        """Placed data must not be mistaken for the original data. etcd needs the TLS key in its directory to start."""
         key = f"{node.inspect().data.directory}/pki/server.key"
         node.put_file(key, b"key", mode=0o600)
         node.stop_etcd()
-        built, before = rig.build(), rig.database()
+        built = machine.build_data_directory()
+        before = machine.database()
         node.set_data_aside()
         assert node.read(key) == b"key"
 
-        placed, again = node.place_data(built), node.place_data(built)
+        placed = node.place_data(built)
+        again = node.place_data(built)
         node.set_data_aside()
 
-        assert (rig.database(), node.read(key)) == ((built / "member" / "snap" / "db").read_bytes(), b"key")
+        assert machine.database() == (built / "member" / "snap" / "db").read_bytes()
+        assert node.read(key) == b"key"
         assert placed == again == replace(node.inspect().data, peek=placed.peek)
-        assert (placed.exists, placed.has_wal) == (True, True)
-        assert (node.revert_data(), node.revert_data()) == (True, False)
-        assert (rig.database(), node.read(key)) == (before, b"key")
+        assert placed.exists is True
+        assert placed.has_wal is True
+        assert node.revert_data() is True
+        assert node.revert_data() is False
+        assert machine.database() == before
+        assert node.read(key) == b"key"
 
-    def test_data_that_is_gone_is_not_set_aside_and_cannot_be_read(self, rig: Rig, node: Recovering) -> None:
-        """A lost disk is no error, but an empty answer would be taken for an empty database."""
+    def test_missing_data_is_not_set_aside_and_cannot_be_read(self, machine: Machine, node: RecoveryNode) -> None:
+        """A lost disk is expected, but reads must fail, because empty output would look like an empty database."""
         node.stop_etcd()
-        rig.wipe()
+        machine.wipe()
 
-        assert (node.set_data_aside(), node.revert_data()) == (None, False)
+        assert node.set_data_aside() is None
+        assert node.revert_data() is False
         for read in (node.read_database, node.export_data):
             with pytest.raises(NodeFault):
                 read(lambda chunk: None)
 
-    def test_database_that_was_deleted_under_etcd_is_read_from_what_it_holds_open(
-        self, rig: Rig, node: Recovering
-    ) -> None:
-        """It may be the last copy, and is gone when the process ends."""
-        before, read = rig.database(), io.BytesIO()
-        rig.delete_files()
+    def test_reads_a_deleted_database_that_etcd_still_has_open(self, machine: Machine, node: RecoveryNode) -> None:
+        """The open file may be the last copy, and it disappears when etcd exits."""
+        before = machine.database()
+        read = io.BytesIO()
+        machine.delete_files()
 
         node.read_database(read.write)
-        sight = node.inspect()
+        report = node.inspect()
 
-        assert len(read.getvalue()) == sight.data.deleted_database_bytes == len(before)
-        assert sight.is_running is True
-        assert (sight.data.is_empty, sight.data.has_deleted_open_files, sight.data.will_exit_soon) == (
-            True,
-            True,
-            False,
-        )
-        assert sight.data.peek is not None
+        assert len(read.getvalue()) == report.data.deleted_database_bytes == len(before)
+        assert report.is_running is True
+        assert report.data.is_empty is True
+        assert report.data.has_deleted_open_files is True
+        assert report.data.will_exit_soon is False
+        assert report.data.peek is not None
 
-    def test_log_that_was_deleted_under_etcd_is_missed(self, rig: Rig, node: Recovering) -> None:
-        """The database alone looks like data, and no etcd starts from it."""
-        rig.delete_wal()
+    def test_detects_a_wal_that_was_deleted_while_etcd_runs(self, machine: Machine, node: RecoveryNode) -> None:
+        """The directory is not empty, but etcd cannot start from the database alone."""
+        machine.delete_wal()
 
         data = node.inspect().data
 
-        assert (data.is_empty, data.is_complete, data.has_deleted_open_files) == (False, False, True)
+        assert data.is_empty is False
+        assert data.is_complete is False
+        assert data.has_deleted_open_files is True
 
-    def test_files_are_put_where_none_is_and_read_whole_or_not_at_all(self, node: Recovering, files: Path) -> None:
-        """Names may hold what a shell would act on."""
+    def test_put_file_never_overwrites_and_read_file_never_truncates(self, node: RecoveryNode, files: Path) -> None:
+        """Paths can contain shell metacharacters."""
         path = f'{files}/it\'s $(here); `id` "x"/ca.crt'
         assert node.read(path) is None
 
         are_new = [node.put_file(path, body, mode=0o600) for body in (b"first\0\xff", b"second")]
 
-        assert (are_new, node.read_file(path, limit_bytes=7)) == ([True, False], b"first\0\xff")
+        assert are_new == [True, False]
+        assert node.read_file(path, limit_bytes=7) == b"first\0\xff"
         with pytest.raises(NodeFault):
             node.read_file(path, limit_bytes=6)
 
-    def test_file_takes_the_place_of_the_nodes_own_and_gives_it_back(self, node: Recovering, files: Path) -> None:
-        """Nothing is lost on either way, and each may be gone twice."""
+    def test_replacing_and_reverting_a_file_keep_both_versions(self, node: RecoveryNode, files: Path) -> None:
+        """Both operations are idempotent."""
         path = f"{files}/it's $(a)/sa.key"
         aside = f"{path}.{aside_suffix(node.id)}"
         node.put_file(path, b"own", mode=0o640)
 
         assert [node.replace_file(path, b"old\0", mode=0o600) for _ in range(2)] == [True, False]
-        assert (node.read(path), node.read(aside)) == (b"old\0", b"own")
+        assert node.read(path) == b"old\0"
+        assert node.read(aside) == b"own"
         assert [node.revert_file(path) for _ in range(2)] == [True, False]
-        assert (node.read(path), node.read(f"{aside}-abandoned")) == (b"own", b"old\0")
+        assert node.read(path) == b"own"
+        assert node.read(f"{aside}-abandoned") == b"old\0"
 
-    def test_file_that_was_written_since_is_not_replaced(self, node: Recovering, files: Path) -> None:
-        """It is neither the node's old one nor ours: somebody wanted it."""
+    def test_does_not_replace_a_file_that_changed_after_the_first_replacement(
+        self, node: RecoveryNode, files: Path
+    ) -> None:
+        """The file is neither the original nor this recovery's version, so the change is assumed to be intentional."""
         path = f"{files}/sa.key"
         node.put_file(path, b"own", mode=0o600)
         node.replace_file(path, b"old", mode=0o600)
@@ -453,11 +286,11 @@ class DataContract:
 
 class TestFake(ProcessContract, DataContract):
     @pytest.fixture
-    def rig(self, tmp_path: Path) -> FakeRig:
-        return FakeRig(tmp_path)
+    def machine(self, tmp_path: Path) -> FakeMachine:
+        return FakeMachine(tmp_path)
 
 
-def opened(section: dict[str, Any] | None, switch: CancellationSwitch | None = None) -> ControlPlane:
+def open_from_config(section: dict[str, Any] | None, switch: CancellationSwitch | None = None) -> ControlPlane:
     """Open nodes from a configuration file, as `etcd-dr recover` does."""
     cluster = {"name": "prod", "store": "s", "etcd": {"endpoints": ["https://unused:2379"]}, "control_plane": section}
     document = {"clusters": [cluster], "stores": [{"name": "s", "directory": {"path": "/unused"}}]}
@@ -465,14 +298,14 @@ def opened(section: dict[str, Any] | None, switch: CancellationSwitch | None = N
     return open_control_plane(target, replace(FakeEnvironment().context, cancellation=switch or CancellationSwitch()))
 
 
-def test_configuration_that_describes_no_nodes_is_said() -> None:
+def test_reports_a_configuration_without_nodes() -> None:
     with pytest.raises(ConfigError, match="the nodes that run etcd are not configured"):
-        opened(None)
+        open_from_config(None)
 
 
 @pytest.fixture(scope="module")
 def planes(etcd_binaries: EtcdBinaries, request: pytest.FixtureRequest) -> Iterator[Callable[[str], Plane]]:
-    """One node of each platform, made when it is first asked for."""
+    """A single-node control plane for each platform, started on first use."""
 
     @cache
     def plane_of(platform: str) -> Plane:
@@ -482,8 +315,8 @@ def planes(etcd_binaries: EtcdBinaries, request: pytest.FixtureRequest) -> Itera
         )
         if platform == "local":
             return stack.enter_context(local_plane(cluster))
-        lend = static_pod_plane if platform == "static-pod" else systemd_plane
-        return stack.enter_context(lend(cluster, request.getfixturevalue("sshd_program")))
+        start_plane = static_pod_plane if platform == "static-pod" else systemd_plane
+        return stack.enter_context(start_plane(cluster, request.getfixturevalue("sshd_program")))
 
     with contextlib.ExitStack() as stack:
         yield plane_of
@@ -491,95 +324,114 @@ def planes(etcd_binaries: EtcdBinaries, request: pytest.FixtureRequest) -> Itera
 
 @pytest.mark.slow
 class RealNode:
-    """Brings a node with real etcd."""
+    """Provides a `machine` that runs real etcd."""
 
     platform: str
 
     @pytest.fixture
-    def rig(self, planes: Callable[[str], Plane], tmp_path: Path) -> Iterator[RealRig]:
-        rig = RealRig(planes(self.platform), tmp_path)
-        yield rig
-        rig.bring_back()
+    def machine(self, planes: Callable[[str], Plane], tmp_path: Path) -> Iterator[RealMachine]:
+        machine = RealMachine(planes(self.platform), tmp_path)
+        yield machine
+        machine.reset()
 
 
 class RealProcessContract(RealNode, ProcessContract):
-    def test_node_of_a_configuration_is_seen_and_gives_its_companions(self, rig: RealRig, node: Recovering) -> None:
-        """Exactly the files that were named, byte for byte, under the node's name; what is not there is said."""
-        body, there, lacking = bytes(range(256)), f"{rig.directory}/it's a $key.key", f"{rig.directory}/none.crt"
-        node.put_file(there, body, mode=0o600)
-        files = NodeCompanionSource(lambda: opened(rig.plane.section()), paths=[there, lacking])
+    def test_inspects_a_configured_node_and_collects_its_companion_files(
+        self, machine: RealMachine, node: RecoveryNode
+    ) -> None:
+        body = bytes(range(256))
+        existing = f"{machine.directory}/it's a $key.key"
+        missing = f"{machine.directory}/none.crt"
+        node.put_file(existing, body, mode=0o600)
+        files = NodeCompanionSource(lambda: open_from_config(machine.plane.section()), paths=[existing, missing])
 
         gathered = files.gather(limits=CompanionLimits(), cancellation=CancellationSwitch())
-        with contextlib.closing(opened(rig.plane.section())) as control:
-            [sight] = (Recovering(each).inspect() for each in control.nodes)
+        with contextlib.closing(open_from_config(machine.plane.section())) as control:
+            [report] = (RecoveryNode(configured).inspect() for configured in control.nodes)
 
-        assert (control.platform, sight.name, sight.etcd.member_name) == (self.platform, "m1", "m1")
-        assert [(file.name, file.body) for file in gathered.files] == [(f"m1{there}", body)]
-        assert [file.name for file in gathered.missing] == [f"m1{lacking}"]
+        assert control.platform == self.platform
+        assert report.name == "m1"
+        assert report.etcd.member_name == "m1"
+        assert [(file.name, file.body) for file in gathered.files] == [(f"m1{existing}", body)]
+        assert [file.name for file in gathered.missing] == [f"m1{missing}"]
 
 
 class RealDataContract(RealNode, DataContract):
-    def test_etcd_serves_what_was_placed_with_owner_and_mode_of_the_old(self, rig: RealRig, node: Recovering) -> None:
-        """etcd may run as a user of its own."""
-        with rig.member.gateway() as gateway:
+    def test_placed_data_keeps_the_owner_and_mode_and_is_served_by_etcd(
+        self, machine: RealMachine, node: RecoveryNode
+    ) -> None:
+        """etcd may run as a dedicated user."""
+        with machine.member.gateway() as gateway:
             gateway.put_through(b"/contract/before", b"1")
         node.stop_etcd()
-        built = rig.build()
-        rig.member.data_dir.chmod(0o750)
-        before, written_at = rig.member.data_dir.stat(), node.inspect().data.written_at
+        built = machine.build_data_directory()
+        machine.member.data_dir.chmod(0o750)
+        before = machine.member.data_dir.stat()
+        written_at = node.inspect().data.written_at
         node.set_data_aside()
 
         node.place_data(built)
-        after = rig.member.data_dir.stat()
+        after = machine.member.data_dir.stat()
         node.start_etcd()
-        rig.member.wait_until_healthy()
+        machine.member.wait_until_healthy()
 
         assert written_at is not None
-        assert (after.st_mode, after.st_uid, after.st_gid) == (before.st_mode, before.st_uid, before.st_gid)
-        with rig.member.gateway() as gateway:
+        assert after.st_mode == before.st_mode
+        assert after.st_uid == before.st_uid
+        assert after.st_gid == before.st_gid
+        with machine.member.gateway() as gateway:
             assert gateway.call("/v3/kv/range", {"key": "L2NvbnRyYWN0L2JlZm9yZQ=="})["kvs"]
 
 
-class FarDataContract(RealDataContract):
-    """The scripts that handle data are those of local nodes; what brings them and the data there is ssh."""
+class RemoteDataContract(RealDataContract):
+    """Remote nodes use the same scripts as local nodes, but the scripts and the data are sent over SSH."""
 
-    def test_data_that_is_cut_off_on_its_way_leaves_nothing_and_may_be_sent_again(
-        self, rig: RealRig, node: Recovering
+    def test_interrupted_transfer_places_nothing_and_can_be_retried(
+        self, machine: RealMachine, node: RecoveryNode
     ) -> None:
-        """By Ctrl-C, and by a connection that is lost."""
-        built, switch = rig.set_aside_for_large_data(), CancellationSwitch()
-        cuts = {Cancelled: partial(switch.cancel, "SIGINT"), NodeUnreachable: rig.plane.hosts["m1"].cut_connections}
+        """The transfer is interrupted first by Ctrl-C, then by a lost connection."""
+        built = machine.prepare_large_transfer()
+        switch = CancellationSwitch()
+        interruptions = {
+            Cancelled: partial(switch.cancel, "SIGINT"),
+            NodeUnreachable: machine.plane.hosts["m1"].cut_connections,
+        }
 
-        # Nothing is renamed into place before sha256sum has answered.
-        with rig.plane.held("sha256sum"), contextlib.closing(opened(rig.plane.section(), switch)) as other:
-            for placer, (error, cut) in zip((Recovering(other.nodes[0], node.id), node), cuts.items(), strict=True):
-                earlier = rig.arriving()
+        # Blocking sha256sum prevents the transfer from reaching its final rename.
+        with (
+            machine.plane.held("sha256sum"),
+            contextlib.closing(open_from_config(machine.plane.section(), switch)) as other,
+        ):
+            for sender, (error, interrupt) in zip(
+                (RecoveryNode(other.nodes[0], node.id), node), interruptions.items(), strict=True
+            ):
+                earlier = machine.partial_directories()
                 with ThreadPoolExecutor() as pool:
-                    placing = pool.submit(placer.place_data, built)
-                    wait_for(lambda earlier=earlier: bool(rig.arriving() - earlier))
-                    cut()
+                    placing = pool.submit(sender.place_data, built)
+                    wait_for(lambda earlier=earlier: bool(machine.partial_directories() - earlier))
+                    interrupt()
                 assert isinstance(placing.exception(), error)
-                assert not (rig.member.data_dir / "member").exists()
+                assert not (machine.member.data_dir / "member").exists()
         os.truncate(built / "member" / "large", 1 << 20)
         node.place_data(built)
         node.start_etcd()
 
-        rig.member.wait_until_healthy()
-        assert not list(rig.member.data_dir.parent.glob("*.partial*"))
+        machine.member.wait_until_healthy()
+        assert not list(machine.member.data_dir.parent.glob("*.partial*"))
 
-    def test_node_that_is_gone_is_unreachable_until_it_is_back(self, rig: RealRig, node: Recovering) -> None:
-        rig.plane.hosts["m1"].cut()
+    def test_node_is_unreachable_until_sshd_restarts(self, machine: RealMachine, node: RecoveryNode) -> None:
+        machine.plane.hosts["m1"].cut()
 
         with pytest.raises(NodeUnreachable) as raised:
             node.inspect()
-        rig.plane.hosts["m1"].start()
+        machine.plane.hosts["m1"].start()
 
         assert raised.value.retryable
         assert "ssh" in raised.value.next_step
         assert node.inspect().is_running is True
 
 
-_PLACE = """
+_PLACE_DATA_SCRIPT = """
 import sys
 from pathlib import Path
 from etcd_dr.adapters.context import CancellationSwitch
@@ -592,122 +444,151 @@ node.place_data(Path(sys.argv[2]), recovery_id=sys.argv[3], deadline=60)
 class TestLocal(RealProcessContract, RealDataContract):
     platform = "local"
 
-    def test_command_that_is_killed_while_it_places_data_is_made_whole_by_the_next(
-        self, rig: RealRig, node: Recovering
+    def test_placing_data_succeeds_after_earlier_attempts_were_killed(
+        self, machine: RealMachine, node: RecoveryNode
     ) -> None:
-        """What it left running on the node cannot mix with what the next one does, also where it came to its end."""
-        built, placed = rig.set_aside_for_large_data(), rig.member.data_dir / "member"
+        """Scripts left running by a killed command must not interfere with the next attempt, even if they finish."""
+        built = machine.prepare_large_transfer()
+        placed = machine.member.data_dir / "member"
         for _ in range(2):
-            earlier = rig.arriving()
-            with subprocess.Popen([sys.executable, "-c", _PLACE, rig.plane.directory, built, node.id]) as command:
-                wait_for(lambda earlier=earlier: bool(rig.arriving() - earlier) or placed.exists())
+            earlier = machine.partial_directories()
+            with subprocess.Popen(
+                [sys.executable, "-c", _PLACE_DATA_SCRIPT, machine.plane.directory, built, node.id]
+            ) as command:
+                wait_for(lambda earlier=earlier: bool(machine.partial_directories() - earlier) or placed.exists())
                 command.kill()
 
         node.place_data(built)
 
-        def sizes(top: Path) -> dict[Path, int]:
-            files = (each for each in top.rglob("*") if each.is_file() and each.name != "etcd-dr-recovery.tmp")
-            return {each.relative_to(top): each.stat().st_size for each in files}
+        def sizes(root: Path) -> dict[Path, int]:
+            files = (path for path in root.rglob("*") if path.is_file() and path.name != "etcd-dr-recovery.tmp")
+            return {path.relative_to(root): path.stat().st_size for path in files}
 
         assert sizes(placed) == sizes(built / "member")
         node.start_etcd()
-        rig.member.wait_until_healthy()
+        machine.member.wait_until_healthy()
 
 
-class TestStaticPod(RealProcessContract, FarDataContract):
+class TestStaticPod(RealProcessContract, RemoteDataContract):
     platform = "static-pod"
 
-    def test_what_works_through_the_writer_goes_and_comes_with_it(self, rig: RealRig, node: Recovering) -> None:
-        """It is named among what ran. The API server is known meanwhile, by the node's address and a kubeconfig."""
+    def test_fence_includes_the_clients_of_the_api_server(self, machine: RealMachine, node: RecoveryNode) -> None:
+        """The API server's address and kubeconfig remain available while it is fenced."""
         assert node.api_access() is None
-        (rig.files / "kubernetes" / "admin.conf").write_bytes(b"kind: Config\n")
+        (machine.files / "kubernetes" / "admin.conf").write_bytes(b"kind: Config\n")
 
         assert node.fence_writers() == ("kube-scheduler", "kube-apiserver")
-        assert not rig.plane.writer_runs("m1", kind="kube-scheduler")
+        assert not machine.plane.writer_runs("m1", kind="kube-scheduler")
         assert node.api_access() == ApiAccess("https://m1:6443", b"kind: Config\n")
         node.start_writers()
-        assert (rig.writer_runs(), rig.plane.writer_runs("m1", kind="kube-scheduler")) == (True, False)
+        assert machine.is_writer_running() is True
+        assert machine.plane.writer_runs("m1", kind="kube-scheduler") is False
         node.lift_fence()
-        wait_for(lambda: rig.plane.writer_runs("m1", kind="kube-scheduler"))
+        wait_for(lambda: machine.plane.writer_runs("m1", kind="kube-scheduler"))
 
-    def test_fenced_writer_that_runs_again_is_ended_with_etcd(self, rig: RealRig, node: Recovering) -> None:
-        """As one that a kubelet started once more before it saw the manifest go. One that is not fenced runs on."""
+    def test_stopping_etcd_also_stops_a_fenced_writer_that_restarted(
+        self, machine: RealMachine, node: RecoveryNode
+    ) -> None:
+        """The kubelet can restart a pod before it notices that the manifest was moved.
+
+        Unfenced writers keep running.
+        """
         node.stop_etcd()
-        assert rig.plane.writer_runs("m1", kind="kube-scheduler")
-        with rig.plane.no_api_server_reached("m1"):
+        assert machine.plane.writer_runs("m1", kind="kube-scheduler")
+        with machine.plane.no_api_server_reached("m1"):
             node.fence_writers()
             node.lift_fence()
-            wait_for(lambda: rig.plane.writer_runs("m1", kind="kube-scheduler"))
-            name, top = "kube-scheduler.yaml", rig.files / "kubernetes"
-            (top / "manifests" / name).rename(top / aside_suffix(node.id) / name)
+            wait_for(lambda: machine.plane.writer_runs("m1", kind="kube-scheduler"))
+            name = "kube-scheduler.yaml"
+            root = machine.files / "kubernetes"
+            (root / "manifests" / name).rename(root / aside_suffix(node.id) / name)
 
             node.stop_etcd()
 
-            assert (rig.writer_runs(), rig.plane.writer_runs("m1", kind="kube-scheduler")) == (True, False)
+            assert machine.is_writer_running() is True
+            assert machine.plane.writer_runs("m1", kind="kube-scheduler") is False
 
-    def test_kubelet_that_has_reached_no_api_server_is_no_obstacle(self, rig: RealRig, node: Recovering) -> None:
-        """It ends no pod whose manifest is gone, and takes up no manifest that changed."""
-        with rig.plane.no_api_server_reached("m1"):
+    def test_works_if_the_kubelet_has_never_reached_an_api_server(
+        self, machine: RealMachine, node: RecoveryNode
+    ) -> None:
+        """In this state, the kubelet ignores removed and changed manifests."""
+        with machine.plane.no_api_server_reached("m1"):
             node.fence_writers()
             node.stop_etcd()
-            assert (rig.writer_runs(), rig.etcd_runs()) == (False, False)
+            assert machine.is_writer_running() is False
+            assert machine.is_etcd_running() is False
             node.start_etcd()
             node.stop_etcd()
-            node.start_etcd(joins={"m1": [rig.member.settings.peer_url]})
-            assert rig.joins()
+            node.start_etcd(joins={"m1": [machine.member.settings.peer_url]})
+            assert machine.was_started_to_join()
 
-    def test_kubelet_that_pauses_between_starts_does_not_hold_up(self, rig: RealRig, node: Recovering) -> None:
-        """What ended again and again before the recovery is started at once after it, and not five minutes later."""
-        with rig.plane.long_back_off("m1"):
+    def test_bypasses_the_kubelet_restart_backoff(self, machine: RealMachine, node: RecoveryNode) -> None:
+        """A pod that was crash-looping before the recovery must start immediately, not up to five minutes later."""
+        with machine.plane.long_back_off("m1"):
             node.fence_writers()
             node.stop_etcd()
             node.start_etcd()
-            assert rig.etcd_runs()
+            assert machine.is_etcd_running()
             node.lift_fence()
-            wait_for(rig.writer_runs)
+            wait_for(machine.is_writer_running)
 
-    @pytest.mark.parametrize("crictl", ["is missing", "fails"])
-    def test_process_that_nothing_ends_is_named(self, rig: RealRig, node: Recovering, crictl: str) -> None:
-        """Neither that kubelet nor crictl ends it: a person does, and the next call goes on."""
-        program, fails = rig.files / "bin" / "crictl", rig.files / "kubelet" / "crictl-fails"
-        with contextlib.ExitStack() as undo, rig.plane.no_api_server_reached("m1"):
-            if crictl == "fails":
-                fails.write_text("connect: connection refused")
-                undo.callback(fails.unlink)
-            else:
-                undo.callback(program.rename(rig.files / "crictl").rename, program)
+    def test_suggests_a_kill_command_if_crictl_is_missing(
+        self, machine: RealMachine, request: pytest.FixtureRequest
+    ) -> None:
+        program = machine.files / "bin" / "crictl"
+        moved = program.rename(machine.files / "crictl")
+        request.addfinalizer(partial(moved.rename, program))
 
-            assert node.inspect().is_running is True
+        error = self.stop_etcd_by_following_the_hint(machine)
+
+        assert not machine.is_etcd_running()
+        assert "connection refused" not in str(error.context["said"])
+
+    def test_suggests_a_kill_command_if_crictl_fails(
+        self, machine: RealMachine, request: pytest.FixtureRequest
+    ) -> None:
+        failure = machine.files / "kubelet" / "crictl-fails"
+        failure.write_text("connect: connection refused")
+        request.addfinalizer(failure.unlink)
+
+        error = self.stop_etcd_by_following_the_hint(machine)
+
+        assert not machine.is_etcd_running()
+        assert "connection refused" in str(error.context["said"])
+
+    @staticmethod
+    def stop_etcd_by_following_the_hint(machine: RealMachine) -> NodeFault:
+        """Let a stop fail because the kubelet ignores it, run the suggested command, retry, and return the error."""
+        with machine.plane.no_api_server_reached("m1"):
+            assert machine.node.inspect().is_running is True
             with pytest.raises(NodeFault, match="etcd is still running") as raised:
-                node.stop_etcd(deadline=12)
+                machine.node.stop_etcd(deadline=12)
             [command] = hint_commands(raised.value.next_step)
             subprocess.run(command.split(), check=True)
-            node.stop_etcd()
-
-        assert not rig.etcd_runs()
-        assert ("connection refused" in str(raised.value.context["said"])) is (crictl == "fails")
+            machine.node.stop_etcd()
+        return raised.value
 
 
 class TestSystemd(RealProcessContract):
     platform = "systemd"
 
-    def test_unit_that_restarts_by_itself_stays_down_for_a_recovery_whoever_starts_it(
-        self, rig: RealRig, node: Recovering
+    def test_stopped_unit_cannot_be_restarted_automatically_or_manually(
+        self, machine: RealMachine, node: RecoveryNode
     ) -> None:
-        """The assertion says why to everybody else."""
-        killed = rig.member.pid
-        rig.member.kill()
-        wait_for(lambda: rig.member.pid not in (None, killed) and node.inspect().is_running is True)
+        """The failed systemd assertion shows other users which recovery stopped the unit."""
+        killed = machine.member.pid
+        machine.member.kill()
+        wait_for(lambda: machine.member.pid not in (None, killed) and node.inspect().is_running is True)
         node.stop_etcd()
 
-        rig.plane.start_by_hand("m1")
+        machine.plane.start_by_hand("m1")
 
-        assert not rig.etcd_runs()
+        assert not machine.is_etcd_running()
         assert any("asserts failed" in line and node.id in line for line in node.inspect().log_tail)
 
 
 @pytest.mark.matrix
-class TestSystemdData(FarDataContract):
+class TestSystemdData(RemoteDataContract):
     platform = "systemd"
 
 
@@ -715,53 +596,56 @@ class TestSystemdData(FarDataContract):
 def etcd(
     pods_node: KubeadmCluster, kube_etcd: EtcdBinaries, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[EtcdSet]:
-    with EtcdSet(pods_node, tmp_path_factory.mktemp("laptop"), etcd=kube_etcd, size=1) as made:
-        made.client.close()
-        yield made
+    with EtcdSet(pods_node, tmp_path_factory.mktemp("laptop"), etcd=kube_etcd, size=1) as statefulset:
+        statefulset.client.close()
+        yield statefulset
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 class TestPods(ProcessContract, DataContract):
-    """A pod is no machine. What cannot hold there is expected to fail, or is replaced by what holds instead."""
+    """Overrides the tests that do not apply to pods with the equivalent behavior or an expected failure."""
 
     @pytest.fixture
-    def rig(self, etcd: EtcdSet, tmp_path: Path) -> Iterator[PodsRig]:
+    def machine(self, etcd: EtcdSet, tmp_path: Path) -> Iterator[PodMachine]:
         section = etcd.configuration()["clusters"][0]["control_plane"]
         section["pods"]["kubeconfig"] = str(etcd.kubeconfig)
-        with etcd.cluster.network.entered(), contextlib.closing(opened(section)) as control:
-            rig = PodsRig(etcd, control.nodes[0], tmp_path)
-            yield rig
+        with etcd.cluster.network.entered(), contextlib.closing(open_from_config(section)) as control:
+            machine = PodMachine(etcd, control.nodes[0], tmp_path)
+            yield machine
             if etcd.get("statefulset", "etcd")["spec"]["updateStrategy"]["type"] == "OnDelete":
-                rig.bring_back()
+                machine.reset()
             assert control.release(deadline=300) == ()
 
     @pytest.fixture
-    def files(self, node: Recovering) -> Path:
-        """Only a claim can be written: a pod's other files are its image's, or Secrets."""
+    def files(self, node: RecoveryNode) -> Path:
+        """A directory on the PVC. A pod's other files come from its image or from Secrets, and are not writable."""
         return Path("/data", node.id)
 
-    def check_machine(self, rig: Rig, sight: NodeReport) -> None:
-        """The keeper's addresses would be taken for the member's."""
-        assert (sight.addresses, sight.writers) == (frozenset(), {})
+    def check_machine(self, machine: Machine, report: NodeReport) -> None:
+        """Check that the utility pod's addresses are not reported as the member's."""
+        assert report.addresses == frozenset()
+        assert report.writers == {}
 
-    def test_writers_are_fenced_come_back_and_have_logs_under_these_names(self, rig: Rig, node: Recovering) -> None:
-        """There are none: nothing knows the clients of a set."""
+    def test_fences_and_restarts_writers_and_reads_their_logs(self, machine: Machine, node: RecoveryNode) -> None:
+        """The clients of a StatefulSet are unknown, so there are no writers to fence."""
         assert node.fence_writers() == node.lift_fence() == node.writer_log("kube-apiserver") == ()
 
-    def test_database_that_was_deleted_under_etcd_is_read_from_what_it_holds_open(self) -> None:
-        pytest.xfail("a keeper sees no process of another pod, and so not what etcd holds open")
+    def test_reads_a_deleted_database_that_etcd_still_has_open(self) -> None:
+        pytest.xfail("the utility pod cannot see the processes or open files of another pod")
 
-    def test_log_that_was_deleted_under_etcd_is_missed(self, rig: PodsRig, node: Recovering) -> None:
-        """It is missed all the same, but not known to be held open."""
-        (rig.data / "wal").rename(rig.data.parent / "wal")
+    def test_detects_a_wal_that_was_deleted_while_etcd_runs(self, machine: PodMachine, node: RecoveryNode) -> None:
+        """The utility pod detects the missing WAL, but cannot see that etcd still has it open."""
+        (machine.data / "wal").rename(machine.data.parent / "wal")
         data = node.inspect().data
         node.stop_etcd()
 
-        assert (data.is_empty, data.is_complete, data.has_deleted_open_files) == (False, False, False)
+        assert data.is_empty is False
+        assert data.is_complete is False
+        assert data.has_deleted_open_files is False
 
-    def test_secret_is_read_and_never_written(self, rig: PodsRig, node: Recovering) -> None:
-        """Nor is a file of the keeper's own taken for the pod's: it would be gone with the keeper."""
+    def test_secret_is_read_and_never_written(self, machine: PodMachine, node: RecoveryNode) -> None:
+        """Writes to the utility pod's own file system are also rejected, because they would disappear with that pod."""
         secret = "/etc/etcd/certs/server/ca.crt"
 
         assert node.read_file(secret, limit_bytes=10_000).startswith(b"-----BEGIN CERTIFICATE")

@@ -1,4 +1,4 @@
-"""Leases keep the contract of the port: in memory, and in a real API server (`slow`)."""
+"""The `Leases` contract, for the fake and for a real kube-apiserver."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from fakes.clock import MORNING
 from fakes.leases import FakeLeaseApi
 from real.peers.kube_apiserver import KubeApiserver
 
-Opener = Callable[..., Leases]
-MADE = LeaseRecord(
+Connect = Callable[..., Leases]
+LEASE = LeaseRecord(
     "prod", holder="a", transitions=1, lease_seconds=30, acquired_at=MORNING, renewed_at=MORNING, wanted_by="b"
 )
 
 
 def open_leases(stack: ExitStack, kubeconfig: Path, namespace: str, *, seconds: int = 30) -> Leases:
-    from etcd_dr.adapters.kubernetes.leases import KubernetesLeases  # noqa: PLC0415 - as above
-    from etcd_dr.adapters.kubernetes.login import open_api  # noqa: PLC0415 - a second of work that the fake spares
+    from etcd_dr.adapters.kubernetes.leases import KubernetesLeases  # noqa: PLC0415 - takes a second to import
+    from etcd_dr.adapters.kubernetes.login import open_api  # noqa: PLC0415 - takes a second to import
 
     api = open_api(kubeconfig=kubeconfig, namespace=namespace)
     stack.callback(api.close)
@@ -33,8 +33,8 @@ def open_leases(stack: ExitStack, kubeconfig: Path, namespace: str, *, seconds: 
 
 
 @pytest.fixture(params=["fake", pytest.param("kubernetes", marks=pytest.mark.slow)])
-def opener(request: pytest.FixtureRequest) -> Iterator[Opener]:
-    """Opens the connection of one more process to the same leases."""
+def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
+    """Open a new connection to the same leases, as another replica would."""
     if request.param == "fake":
         yield FakeLeaseApi().connection
         return
@@ -43,9 +43,10 @@ def opener(request: pytest.FixtureRequest) -> Iterator[Opener]:
         yield lambda: open_leases(stack, server.admin_kubeconfig, namespace)
 
 
-def test_what_was_put_is_listed_with_a_new_version_and_nothing_else_changed(opener: Opener) -> None:
-    """No lease is made by looking; moments keep their microseconds; letting go keeps the number of terms."""
-    leases, stored = opener(), MADE
+def test_stores_a_lease_unchanged_except_for_a_new_version(connect: Connect) -> None:
+    """Listing creates no lease, timestamps keep their microseconds, and a release keeps the transition count."""
+    leases = connect()
+    stored = LEASE
     assert leases.list() == ()
 
     for change in ({}, {"renewed_at": MORNING + timedelta(seconds=5.123456), "wanted_by": ""}, {"holder": ""}):
@@ -56,33 +57,35 @@ def test_what_was_put_is_listed_with_a_new_version_and_nothing_else_changed(open
         assert stored.version not in ("", wanted.version)
 
 
-def test_leader_status_is_stored_next_to_a_handover_request(opener: Opener) -> None:
-    leases = opener()
+def test_leader_status_is_stored_next_to_a_handover_request(connect: Connect) -> None:
+    leases = connect()
 
-    leases.put(replace(MADE, status='{"failures": 2}', wanted_by="other"))
+    leases.put(replace(LEASE, status='{"failures": 2}', wanted_by="other"))
 
     [stored] = leases.list()
-    assert (stored.status, stored.wanted_by) == ('{"failures": 2}', "other")
+    assert stored.status == '{"failures": 2}'
+    assert stored.wanted_by == "other"
 
 
-def test_of_two_that_create_or_replace_one_loses(opener: Opener) -> None:
-    one, other = opener(), opener()
-    stored = one.put(MADE)
+def test_rejects_a_conflicting_create_or_update(connect: Connect) -> None:
+    one = connect()
+    other = connect()
+    stored = one.put(LEASE)
     one.put(replace(stored, holder="one"))
 
-    for seen in (MADE, stored):
+    for stale in (LEASE, stored):
         with pytest.raises(ResourceConflict):
-            other.put(replace(seen, holder="other"))
+            other.put(replace(stale, holder="other"))
     assert [record.holder for record in other.list()] == ["one"]
 
 
 @pytest.mark.slow
-def test_api_that_hangs_is_unreachable_in_time(kube_apiserver: KubeApiserver, kube_namespace: str) -> None:
-    """Stopped in its tracks it accepts connections and says nothing."""
+def test_times_out_if_the_api_server_hangs(kube_apiserver: KubeApiserver, kube_namespace: str) -> None:
+    """A paused server accepts connections but never responds."""
     with ExitStack() as stack:
         leases = open_leases(stack, kube_apiserver.admin_kubeconfig, kube_namespace, seconds=1)
         kube_apiserver.pause()
         stack.callback(kube_apiserver.resume)
 
         with pytest.raises(ApiUnreachable):
-            leases.put(replace(MADE, version="1"))
+            leases.put(replace(LEASE, version="1"))

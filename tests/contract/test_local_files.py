@@ -1,4 +1,4 @@
-"""Scratch files and directories leave nothing behind, also after a kill; a part file appears whole or not at all."""
+"""Cleanup of scratch files and directories, even after a crash, and atomic creation of output files."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -33,19 +32,24 @@ def space(request: pytest.FixtureRequest, tmp_path: Path) -> ScratchSpace:
     return SPACES[request.param](tmp_path)
 
 
-def test_what_was_appended_can_be_read_at_once_by_offset_or_path(space: ScratchSpace) -> None:
-    """Files of two runs do not meet, and a sweep may come at any time."""
+def test_appended_data_is_immediately_readable_by_offset_or_path(space: ScratchSpace) -> None:
+    """Scratch files are independent of each other, and a sweep can run at any time."""
     with space.create(expected_bytes=10) as scratch, space.create(expected_bytes=1) as other:
         scratch.append(b"hello ")
         other.append(b"2")
         assert space.sweep() == ()
         scratch.append(bytearray(b"world"))
 
-        assert [scratch.read_at(*where) for where in ((0, 5), (6, 100), (11, 100))] == [b"hello", b"world", b""]
-        assert (scratch.path.read_bytes(), other.read_at(0, 9)) == (b"hello world", b"2")
+        assert [scratch.read_at(*byte_range) for byte_range in ((0, 5), (6, 100), (11, 100))] == [
+            b"hello",
+            b"world",
+            b"",
+        ]
+        assert scratch.path.read_bytes() == b"hello world"
+        assert other.read_at(0, 9) == b"2"
 
 
-def test_file_is_gone_also_after_a_failure(space: ScratchSpace) -> None:
+def test_scratch_file_is_deleted_after_an_error(space: ScratchSpace) -> None:
     with contextlib.suppress(ValueError), space.create(expected_bytes=10) as scratch:
         path = scratch.path
         raise ValueError("went wrong")
@@ -53,45 +57,59 @@ def test_file_is_gone_also_after_a_failure(space: ScratchSpace) -> None:
     assert not path.exists()
 
 
-def test_files_and_rooms_are_their_owners_alone_and_never_swept_in_use(tmp_path: Path) -> None:
+def test_scratch_space_is_private_and_is_not_swept_while_in_use(tmp_path: Path) -> None:
     with (
         DirectoryScratch(tmp_path).create(expected_bytes=1) as file,
-        LocalScratchDirectories(tmp_path).open(expected_bytes=1) as room,
+        LocalScratchDirectories(tmp_path).open(expected_bytes=1) as directory,
     ):
         assert LocalScratchDirectories(tmp_path).sweep() == ()
-        assert [stat.S_IMODE(path.stat().st_mode) for path in (file.path, room)] == [0o600, 0o700]
+        assert [stat.S_IMODE(path.stat().st_mode) for path in (file.path, directory)] == [0o600, 0o700]
 
 
-@pytest.mark.parametrize(
-    ("kind", "make"),
-    [pytest.param(DirectoryScratch, "create", id="file"), pytest.param(LocalScratchDirectories, "open", id="room")],
-)
-def test_place_without_room_or_that_is_not_there_is_told_at_once(tmp_path: Path, kind: Any, make: str) -> None:
-    """With the numbers and the setting to change. A volume that is not mounted is no empty directory."""
-    with pytest.raises(LocalStorageFull) as raised, getattr(kind(tmp_path), make)(expected_bytes=1 << 60):
+def create_scratch_file(parent: Path, size_bytes: int) -> None:
+    with DirectoryScratch(parent).create(expected_bytes=size_bytes):
         pass
-    with pytest.raises(FileUnreadable), getattr(kind(tmp_path / "gone"), make)(expected_bytes=1):
+
+
+def create_scratch_directory(parent: Path, size_bytes: int) -> None:
+    with LocalScratchDirectories(parent).open(expected_bytes=size_bytes):
         pass
-    with pytest.raises(FileUnreadable):
-        DirectoryScratch(tmp_path / "gone").sweep()
+
+
+@pytest.mark.parametrize("create", [create_scratch_file, create_scratch_directory])
+def test_reports_insufficient_disk_space_before_writing(tmp_path: Path, create: Callable[[Path, int], None]) -> None:
+    with pytest.raises(LocalStorageFull) as raised:
+        create(tmp_path, 1 << 60)
 
     assert raised.value.context["needed_bytes"] > 1 << 60 > raised.value.context["free_bytes"]
-    assert ("scratch_dir" in raised.value.next_step, list(tmp_path.iterdir())) == (True, [])
+    assert "scratch_dir" in raised.value.next_step
+    assert list(tmp_path.iterdir()) == []
 
 
-HOLD = """
+@pytest.mark.parametrize("create", [create_scratch_file, create_scratch_directory])
+def test_reports_a_missing_scratch_directory(tmp_path: Path, create: Callable[[Path, int], None]) -> None:
+    """An unmounted volume must not be treated as an empty directory."""
+    with pytest.raises(FileUnreadable):
+        create(tmp_path / "missing", 1)
+    with pytest.raises(FileUnreadable):
+        DirectoryScratch(tmp_path / "missing").sweep()
+
+    assert list(tmp_path.iterdir()) == []
+
+
+HOLD_SCRATCH_SCRIPT = """
 import sys, pathlib, etcd_dr.adapters.scratch as files
-place = pathlib.Path(sys.argv[1])
-with files.DirectoryScratch(place).create(expected_bytes=1) as file:
-    with files.LocalScratchDirectories(place).open(expected_bytes=1) as room:
-        (room / "database").touch()
-        print(file.path.name, room.name, flush=True)
+parent = pathlib.Path(sys.argv[1])
+with files.DirectoryScratch(parent).create(expected_bytes=1) as file:
+    with files.LocalScratchDirectories(parent).open(expected_bytes=1) as directory:
+        (directory / "database").touch()
+        print(file.path.name, directory.name, flush=True)
         sys.stdin.read()
 """
 
 
-def test_what_a_killed_process_left_is_swept_and_nothing_of_others(tmp_path: Path) -> None:
-    """The lock goes with the process. The directory is often /tmp: a link there must not choose what is removed."""
+def test_sweep_removes_only_the_scratch_space_of_a_killed_process(tmp_path: Path) -> None:
+    """The lock is released when the process exits. The parent is often /tmp, so the sweep must not follow symlinks."""
     for name in (
         "etcd-dr-scratch-",
         "etcd-dr-scratch-0123456789abcdeg",
@@ -100,88 +118,89 @@ def test_what_a_killed_process_left_is_swept_and_nothing_of_others(tmp_path: Pat
     ):
         (tmp_path / name).touch()
     (tmp_path / "etcd-dr-scratch-0123456789abcdef").symlink_to(tmp_path / "victim")
-    (tmp_path / "etcd-dr-room-of-somebody").mkdir()
-    others, sweepers = set(tmp_path.iterdir()), (DirectoryScratch(tmp_path), LocalScratchDirectories(tmp_path))
+    (tmp_path / "etcd-dr-room-unrelated").mkdir()
+    unrelated = set(tmp_path.iterdir())
+    sweepers = (DirectoryScratch(tmp_path), LocalScratchDirectories(tmp_path))
     with subprocess.Popen(
-        [sys.executable, "-c", HOLD, tmp_path], stdout=subprocess.PIPE, stdin=subprocess.PIPE
+        [sys.executable, "-c", HOLD_SCRATCH_SCRIPT, tmp_path], stdout=subprocess.PIPE, stdin=subprocess.PIPE
     ) as child:
-        file, room = child.stdout.readline().decode().split()
-        assert [each.sweep() for each in sweepers] == [(), ()]
+        file, directory = child.stdout.readline().decode().split()
+        assert [sweeper.sweep() for sweeper in sweepers] == [(), ()]
         child.kill()
 
-    assert [each.sweep() for each in sweepers] == [(file,), (room,)]
-    assert set(tmp_path.iterdir()) == others
+    assert [sweeper.sweep() for sweeper in sweepers] == [(file,), (directory,)]
+    assert set(tmp_path.iterdir()) == unrelated
 
 
-def test_memory_has_a_limit() -> None:
+def test_memory_scratch_enforces_its_limit() -> None:
     space = MemoryScratch(limit_bytes=100)
     with pytest.raises(LocalStorageFull, match="too large to keep in memory"), space.create(expected_bytes=101):
         pass
 
 
-def test_disk_that_fills_up_meanwhile_is_told(tmp_path: Path) -> None:
-    """What was free at first may be taken by others. Other failures of the work are not the disk's."""
-    rooms = LocalScratchDirectories(tmp_path)
+def test_reports_a_disk_that_fills_up_during_use(tmp_path: Path) -> None:
+    """Other processes can use up the space after the initial check. Unrelated errors propagate unchanged."""
+    directories = LocalScratchDirectories(tmp_path)
 
     for number, expected in ((errno.ENOSPC, LocalStorageFull), (errno.ECONNRESET, ConnectionResetError)):
-        with pytest.raises(expected), rooms.open(expected_bytes=1) as room:  # noqa: PT012 - it fails in the middle
-            (room / "a" / "b").mkdir(parents=True)
+        with pytest.raises(expected), directories.open(expected_bytes=1) as directory:  # noqa: PT012
+            (directory / "a" / "b").mkdir(parents=True)
             raise OSError(number, os.strerror(number))
 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_sweep_in_the_instant_in_which_a_room_is_made_costs_nobody_anything(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A drill sweeps as it begins, at the same second as the snapshot that makes a directory for another drill."""
-    make, swept = os.mkdir, list[tuple[str, ...]]()
+def test_creating_a_directory_survives_a_concurrent_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A drill sweeps when it starts, possibly just as a snapshot creates the directory for another drill."""
+    real_mkdir = os.mkdir
+    swept = list[tuple[str, ...]]()
 
-    def make_and_be_swept(path: Path, mode: int = 0o777) -> None:
-        make(path, mode)
+    def mkdir_then_sweep(path: Path, mode: int = 0o777) -> None:
+        real_mkdir(path, mode)
         if not swept:
             swept.append(LocalScratchDirectories(tmp_path).sweep())
 
-    monkeypatch.setattr(os, "mkdir", make_and_be_swept)
+    monkeypatch.setattr(os, "mkdir", mkdir_then_sweep)
 
-    with LocalScratchDirectories(tmp_path).open(expected_bytes=1) as room:
-        assert room.is_dir()
+    with LocalScratchDirectories(tmp_path).open(expected_bytes=1) as directory:
+        assert directory.is_dir()
 
     assert len(swept[0]) == 1
 
 
-def test_full_disk_gets_back_what_killed_processes_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A drill's copy as well, where a snapshot needs the room."""
-    left = tmp_path / f"etcd-dr-room-{'0' * 16}"
-    left.mkdir()
+def test_sweeps_leftovers_if_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Creating a scratch file for a snapshot also removes the directory of a killed drill."""
+    leftover = tmp_path / f"etcd-dr-room-{'0' * 16}"
+    leftover.mkdir()
     real = os.statvfs
 
-    def statvfs(place: Path) -> SimpleNamespace:
-        found = real(place)
-        free = 0 if left.exists() else found.f_blocks
-        return SimpleNamespace(f_bavail=free, f_blocks=found.f_blocks, f_frsize=found.f_frsize)
+    def statvfs(parent: Path) -> SimpleNamespace:
+        usage = real(parent)
+        free = 0 if leftover.exists() else usage.f_blocks
+        return SimpleNamespace(f_bavail=free, f_blocks=usage.f_blocks, f_frsize=usage.f_frsize)
 
     monkeypatch.setattr(os, "statvfs", statvfs)
 
     with DirectoryScratch(tmp_path).create(expected_bytes=1):
-        assert not left.exists()
+        assert not leftover.exists()
 
 
-def test_file_that_is_taken_in_outlives_its_first_name(tmp_path: Path) -> None:
-    """A second name where that can be, a copy of the owner's only where not (a file in memory)."""
-    rooms = LocalScratchDirectories(tmp_path / "rooms")
-    (tmp_path / "rooms").mkdir()
+def test_added_file_survives_the_deletion_of_its_source(tmp_path: Path) -> None:
+    """The file is hard-linked if possible. An in-memory file is copied with mode 0600."""
+    directories = LocalScratchDirectories(tmp_path / "directories")
+    (tmp_path / "directories").mkdir()
     plain = tmp_path / "plain"
     plain.write_bytes(b"database")
     memory = os.memfd_create("scratch")
     os.write(memory, b"in memory")
-    with rooms.open(expected_bytes=1) as room, rooms.open(expected_bytes=1) as other:
-        linked = rooms.add_file(room, plain)
-        copied = rooms.add_file(other, Path(f"/proc/self/fd/{memory}"))
+    with directories.open(expected_bytes=1) as directory, directories.open(expected_bytes=1) as other:
+        linked = directories.add_file(directory, plain)
+        copied = directories.add_file(other, Path(f"/proc/self/fd/{memory}"))
         plain.unlink()
         os.close(memory)
 
-        assert (linked.read_bytes(), copied.read_bytes()) == (b"database", b"in memory")
+        assert linked.read_bytes() == b"database"
+        assert copied.read_bytes() == b"in memory"
         assert stat.S_IMODE(copied.stat().st_mode) == 0o600
 
 
@@ -192,11 +211,11 @@ def no_hard_links(_part: Path, _destination: Path) -> None:
 @pytest.mark.parametrize(
     "files",
     [
-        pytest.param(AtomicFileSink(), id="a disk"),
-        pytest.param(AtomicFileSink(link=no_hard_links), id="a stick with FAT has no hard links"),
+        pytest.param(AtomicFileSink(), id="with hard links"),
+        pytest.param(AtomicFileSink(link=no_hard_links), id="without hard links, as on FAT"),
     ],
 )
-def test_part_file_appears_whole_and_replaces_none_that_came_meanwhile(files: AtomicFileSink, tmp_path: Path) -> None:
+def test_commit_is_atomic_and_does_not_overwrite_a_concurrent_file(files: AtomicFileSink, tmp_path: Path) -> None:
     target = tmp_path / "snapshot.db"
     first, second = (files.begin_file(target, overwrite=False) for _ in range(2))
     first.write(b"hello ")
@@ -210,15 +229,21 @@ def test_part_file_appears_whole_and_replaces_none_that_came_meanwhile(files: At
     second.abort()
     second.abort()
 
-    assert (list(tmp_path.iterdir()), target.read_bytes()) == ([target], b"hello world")
+    assert list(tmp_path.iterdir()) == [target]
+    assert target.read_bytes() == b"hello world"
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
 
 
 @pytest.mark.parametrize(
-    ("name", "kind"), [("missing/x.db", UsageError), (".", UsageError), ("huge.db", LocalStorageFull)]
+    ("name", "size_bytes", "error"),
+    [
+        pytest.param("missing/x.db", 0, UsageError, id="missing parent"),
+        pytest.param(".", 0, UsageError, id="directory"),
+        pytest.param("huge.db", 1 << 60, LocalStorageFull, id="insufficient disk space"),
+    ],
 )
-def test_impossible_destination_is_refused_at_once(tmp_path: Path, name: str, kind: type[Exception]) -> None:
-    with pytest.raises(kind):
-        AtomicFileSink().begin_file(tmp_path / name, overwrite=True, expected_bytes=1 << 60 if name == "huge.db" else 0)
+def test_rejects_an_unusable_destination(tmp_path: Path, name: str, size_bytes: int, error: type[Exception]) -> None:
+    with pytest.raises(error):
+        AtomicFileSink().begin_file(tmp_path / name, overwrite=True, expected_bytes=size_bytes)
 
     assert list(tmp_path.iterdir()) == []

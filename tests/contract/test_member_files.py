@@ -1,4 +1,4 @@
-"""What the files of a member promise to whoever reads them where they lie, whichever way leads to the node."""
+"""The `MemberFiles` contract, for a local shell, BusyBox, SSH and the Talos API."""
 
 from __future__ import annotations
 
@@ -30,40 +30,42 @@ from real.peers.sshd import Sshd, SshdProgram
 from real.peers.talos import TalosDouble
 from scenarios.file_traces import file_traces
 
-SECONDS = 120.0
+TIMEOUT_SECONDS = 120.0
 MEMBER = DATABASE_FILE.removesuffix("/snap/db")
 SNAPSHOT = f"{2:016x}-{9:016x}.snap"
-REQUEST = encode_field(1, 5) + encode_field(2, "PUT") + encode_field(3, "/1/a")
-Open = Callable[[Path], MemberFiles]
+V2_REQUEST = encode_field(1, 5) + encode_field(2, "PUT") + encode_field(3, "/1/a")
+OpenFiles = Callable[[Path], MemberFiles]
 
 
-def _over(shell: Shell) -> Open:
+def _shell_opener(shell: Shell) -> OpenFiles:
     return lambda member: ShellMemberFiles(
-        NodeSession.start(shell, deadline=SECONDS), f"{member}/snap", f"{member}/wal"
+        NodeSession.start(shell, deadline=TIMEOUT_SECONDS), f"{member}/snap", f"{member}/wal"
     )
 
 
 def _open_fake(member: Path) -> MemberFiles:
-    return TalosMemberFiles(_fake_node(member), remaining_seconds=lambda: SECONDS, cancellation=CancellationSwitch())
+    return TalosMemberFiles(
+        _fake_node(member), remaining_seconds=lambda: TIMEOUT_SECONDS, cancellation=CancellationSwitch()
+    )
 
 
 def _fake_node(member: Path) -> FakeNode:
     node = FakeNode("10.0.0.1:50000")
     for directory in filter(Path.is_dir, member.iterdir()):
-        rows = [FileEntry(each.name, each.stat().st_size, each.is_dir()) for each in directory.iterdir()]
-        node.directories[f"{MEMBER}/{directory.name}"] = tuple(rows)
-        node.files |= {f"{MEMBER}/{directory.name}/{each.name}": [each.read_bytes()] for each in directory.iterdir()}
+        entries = [FileEntry(path.name, path.stat().st_size, path.is_dir()) for path in directory.iterdir()]
+        node.directories[f"{MEMBER}/{directory.name}"] = tuple(entries)
+        node.files |= {f"{MEMBER}/{directory.name}/{path.name}": [path.read_bytes()] for path in directory.iterdir()}
     return node
 
 
 @pytest.fixture
 def member(tmp_path: Path) -> Path:
-    """Two log files, of which the first has a v2 request, and everything else that etcd leaves there."""
+    """A member directory with two WAL files and etcd's other usual files. The first WAL file has a v2 request."""
     member = tmp_path / "member"
     for part in ("snap", "wal"):
         (member / part).mkdir(parents=True)
     first = MemberLogFile()
-    first.entry(REQUEST)
+    first.entry(V2_REQUEST)
     first.add(*[put(b"/a", bytes(100_000))] * 20)
     second = first.next(sequence=1)
     second.add(put(b"/b", b"v"))
@@ -78,39 +80,43 @@ def member(tmp_path: Path) -> Path:
 
 
 class MemberFilesContract:
-    """The promises; heirs bring the fixture `open_files`."""
+    """Subclasses provide the `open_files` fixture."""
 
-    def test_files_are_named_and_read_and_stay_as_they_are(self, open_files: Open, member: Path) -> None:
-        """Of a log only what was written: etcd allocates 64 MB for each file, and a young one has a few kilobytes."""
-        before, files = file_traces(member), open_files(member)
+    def test_lists_and_reads_files_without_modifying_them(self, open_files: OpenFiles, member: Path) -> None:
+        """Only the used part of a WAL file is read. etcd preallocates 64 MB, of which a new file uses a few
+        kilobytes.
+        """
+        before = file_traces(member)
+        files = open_files(member)
 
         assert list(files.snapshots) == [SNAPSHOT]
         assert sorted(files.logs) == [f"{0:016x}-{0:016x}.wal", f"{1:016x}-{22:016x}.wal"]
-        assert (files.read(SNAPSHOT), files.read(SNAPSHOT, limit_bytes=11)) == (b"snapshot" * 1000, b"snapshotsna")
+        assert files.read(SNAPSHOT) == b"snapshot" * 1000
+        assert files.read(SNAPSHOT, limit_bytes=11) == b"snapshotsna"
         logs = {name: (member / "wal" / name).read_bytes() for name in files.logs}
         assert files.read(min(logs), limit_bytes=2_000_000) == logs[min(logs)][:2_000_000]
-        for name, there in logs.items():
+        for name, content in logs.items():
             read = files.read(name)
-            assert read.ljust(len(there), b"\0") == there
-            assert 0 < len(read) <= len(there) - 3_000_000
-        with contextlib.suppress(PeekFailed):  # Talos reads from the beginning only: there etcd gives its database
+            assert read.ljust(len(content), b"\0") == content
+            assert 0 < len(read) <= len(content) - 3_000_000
+        with contextlib.suppress(PeekFailed):  # Talos cannot seek, so the database is read from etcd instead
             assert files.database().versions == StoredVersions(cluster="3.5.0")
         files.find_v2_markers(files.logs)
         assert file_traces(member) == before
 
-    def test_logs_with_marks_are_found_in_their_order(self, open_files: Open, member: Path) -> None:
-        """All of them where they cannot be searched, and the offset of the last mark where that can be told."""
+    def test_finds_wal_files_with_v2_markers_in_order(self, open_files: OpenFiles, member: Path) -> None:
+        """If the files cannot be searched, all are returned. The offset of the last marker is optional."""
         files = open_files(member)
         first, second = sorted(files.logs)
 
-        found = files.find_v2_markers([first, second])
+        offsets = files.find_v2_markers([first, second])
 
-        assert list(found) in ([first], [first, second])
-        assert found[first] in (None, (member / "wal" / first).read_bytes().rfind(b"\x12\x03PUT\x1a"))
+        assert list(offsets) in ([first], [first, second])
+        assert offsets[first] in (None, (member / "wal" / first).read_bytes().rfind(b"\x12\x03PUT\x1a"))
         assert dict(files.find_v2_markers([])) == {}
 
-    def test_missing_directory_is_an_error_and_no_empty_list(self, open_files: Open, member: Path) -> None:
-        """The log may lie apart: without it nothing is known of the next start."""
+    def test_missing_wal_directory_is_an_error(self, open_files: OpenFiles, member: Path) -> None:
+        """The WAL may be stored elsewhere. Without it, the outcome of the next start cannot be predicted."""
         shutil.rmtree(member / "wal")
 
         with pytest.raises((NodeError, EtcdError)):
@@ -119,20 +125,21 @@ class MemberFilesContract:
 
 class TestShell(MemberFilesContract):
     @pytest.fixture
-    def open_files(self) -> Open:
-        return _over(LocalShell("cp1", location="here", cancellation=CancellationSwitch()))
+    def open_files(self) -> OpenFiles:
+        return _shell_opener(LocalShell("cp1", location="here", cancellation=CancellationSwitch()))
 
 
 class TestBusybox(MemberFilesContract):
-    """Nothing else is on its PATH."""
+    """Runs with only the BusyBox applets on PATH."""
 
     @pytest.fixture
-    def open_files(self, tmp_path: Path, stock_program: Callable[[str], Path]) -> Open:
-        busybox, applets = stock_program("busybox"), tmp_path / "applets"
+    def open_files(self, tmp_path: Path, stock_program: Callable[[str], Path]) -> OpenFiles:
+        busybox = stock_program("busybox")
+        applets = tmp_path / "applets"
         applets.mkdir()
         subprocess.run([busybox, "--install", "-s", applets], check=True)
         program = ("env", "-i", f"PATH={applets}", str(busybox), "sh")
-        return _over(LocalShell("cp1", location="here", cancellation=CancellationSwitch(), program=program))
+        return _shell_opener(LocalShell("cp1", location="here", cancellation=CancellationSwitch(), program=program))
 
 
 @pytest.fixture(scope="module")
@@ -144,65 +151,67 @@ def ssh_server(sshd_program: SshdProgram, tmp_path_factory: pytest.TempPathFacto
 
 class TestSsh(MemberFilesContract):
     @pytest.fixture
-    def open_files(self, ssh_server: Sshd) -> Iterator[Open]:
+    def open_files(self, ssh_server: Sshd) -> Iterator[OpenFiles]:
         settings = SshSection(config_file=ssh_server.client_config, sudo="never")
         shell = SshShell("cp1", address="127.0.0.1", settings=settings, cancellation=CancellationSwitch())
-        yield _over(shell)
+        yield _shell_opener(shell)
         shell.close()
 
 
 class TestFakeTalos(MemberFilesContract):
     @pytest.fixture
-    def open_files(self) -> Open:
+    def open_files(self) -> OpenFiles:
         return _open_fake
 
-    def test_mark_that_arrives_in_two_pieces_is_found(self, member: Path) -> None:
+    def test_finds_a_marker_that_spans_two_chunks(self, member: Path) -> None:
         """The fake sends 1024 bytes at a time."""
-        marks = []
+        offsets = []
         for size in range(800, 1100, 3):
             log = MemberLogFile()
             log.add(put(b"/a", bytes(size)))
-            log.entry(REQUEST)
+            log.entry(V2_REQUEST)
             raw = log.sealed(allocated=100_000)
             (member / "wal" / log.name).write_bytes(raw)
-            marks.append(raw.rfind(b"\x12\x03PUT\x1a"))
+            offsets.append(raw.rfind(b"\x12\x03PUT\x1a"))
 
-            assert _open_fake(member).find_v2_markers([log.name]) == {log.name: marks[-1]}
+            assert _open_fake(member).find_v2_markers([log.name]) == {log.name: offsets[-1]}
 
-        assert any(mark % 1024 > 1024 - 6 for mark in marks)
+        assert any(offset % 1024 > 1024 - 6 for offset in offsets)
 
-    def test_reading_ends_on_request(self, member: Path) -> None:
-        """A log may take minutes to arrive."""
+    def test_read_can_be_cancelled(self, member: Path) -> None:
+        """Transferring a WAL file can take minutes."""
         switch = CancellationSwitch()
-        files = TalosMemberFiles(_fake_node(member), remaining_seconds=lambda: SECONDS, cancellation=switch)
+        files = TalosMemberFiles(_fake_node(member), remaining_seconds=lambda: TIMEOUT_SECONDS, cancellation=switch)
         switch.cancel("SIGINT")
 
         with pytest.raises(Cancelled):
             files.read(min(files.logs))
 
-    def test_log_that_is_cut_off_is_no_whole_one(self, member: Path) -> None:
-        """Talos ends a read that fails half-way as if that were all."""
-        log = min(each.name for each in (member / "wal").glob("*.wal"))
+    def test_rejects_a_truncated_wal_file(self, member: Path) -> None:
+        """If a read fails partway, Talos ends the stream without an error."""
+        log = min(path.name for path in (member / "wal").glob("*.wal"))
         node = _fake_node(member)
         node.files[f"{MEMBER}/wal/{log}"] = [(member / "wal" / log).read_bytes()[:1_000_000]]
 
         with pytest.raises(EtcdError):
-            TalosMemberFiles(node, remaining_seconds=lambda: SECONDS, cancellation=CancellationSwitch()).read(log)
+            TalosMemberFiles(node, remaining_seconds=lambda: TIMEOUT_SECONDS, cancellation=CancellationSwitch()).read(
+                log
+            )
 
 
 @pytest.mark.slow
 class TestTalos(MemberFilesContract):
-    """The real client, before the double of a node on which etcd has not begun."""
+    """The real client, connected to a simulated Talos node on which etcd has not started."""
 
     @pytest.fixture
-    def open_files(self, talos_double: Callable[..., TalosDouble]) -> Iterator[Open]:
+    def open_files(self, talos_double: Callable[..., TalosDouble]) -> Iterator[OpenFiles]:
         double = talos_double(nodes=1, start="unbootstrapped")
         nodes = TalosNodes(TalosSection(config_file=double.talosconfig("reads")), clock=SystemClock())
         node = nodes.open(double.addresses[0])
 
-        def open_there(member: Path) -> MemberFiles:
+        def copy_and_open(member: Path) -> MemberFiles:
             shutil.copytree(member, double.machines[0].node.path(MEMBER), dirs_exist_ok=True)
-            return TalosMemberFiles(node, remaining_seconds=lambda: SECONDS, cancellation=CancellationSwitch())
+            return TalosMemberFiles(node, remaining_seconds=lambda: TIMEOUT_SECONDS, cancellation=CancellationSwitch())
 
-        yield open_there
+        yield copy_and_open
         node.close()

@@ -1,4 +1,4 @@
-"""What every MemberHost promises, over the fake and over real etcd of every version at hand."""
+"""The `MemberHost` contract, for the fake and for every installed etcd version."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from fakes.throwaway_member import FakeMemberHost
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
 
-SECONDS = 60.0
-KEYS = 7
+TIMEOUT_SECONDS = 60.0
+KEY_COUNT = 7
 
 
 @dataclass
-class Rig:
-    """A host, a snapshot with KEYS keys, and what restores it for the host."""
+class HostSetup:
+    """A host, a snapshot with `KEY_COUNT` keys, and a restorer that creates data directories from the snapshot."""
 
     host: MemberHost
     restorer: Restorer
@@ -41,10 +41,11 @@ class Rig:
     directory: Path
     server: EtcdVersion
 
-    def restored(self, name: str = "m") -> Path:
-        data_dir, urls = self.directory / f"{name}.etcd", (self.host.peer_url,)
-        order = MemberRestoreRequest(self.snapshot, data_dir, "drill", urls, {"drill": urls}, f"token-{name}")
-        self.restorer.restore(order, server=self.server, cancellation=CancellationSwitch())
+    def restore(self, name: str = "m") -> Path:
+        data_dir = self.directory / f"{name}.etcd"
+        urls = (self.host.peer_url,)
+        request = MemberRestoreRequest(self.snapshot, data_dir, "drill", urls, {"drill": urls}, f"token-{name}")
+        self.restorer.restore(request, server=self.server, cancellation=CancellationSwitch())
         return data_dir
 
     def run(self, data_dir: Path) -> AbstractContextManager[RunningMember]:
@@ -52,15 +53,17 @@ class Rig:
 
 
 @pytest.fixture(scope="session")
-def saved(etcd_binaries: EtcdBinaries, stock_tools: StockTools, tmp_path_factory: pytest.TempPathFactory) -> bytes:
-    directory = tmp_path_factory.mktemp("saved")
+def saved_snapshot(
+    etcd_binaries: EtcdBinaries, stock_tools: StockTools, tmp_path_factory: pytest.TempPathFactory
+) -> bytes:
+    directory = tmp_path_factory.mktemp("saved_snapshot")
     with LocalCluster(directory, binaries=etcd_binaries, settings=ClusterSettings(size=1)) as cluster:
-        for number in range(KEYS):
+        for number in range(KEY_COUNT):
             stock_tools.etcdctl(cluster, "put", f"/k/{number}", "value")
-        return stock_tools.save_snapshot(cluster, directory / "saved.db").read_bytes()
+        return stock_tools.save_snapshot(cluster, directory / "saved_snapshot.db").read_bytes()
 
 
-def throwaway_members(programs: InstalledPrograms) -> TemporaryMemberHost:
+def temporary_host(programs: InstalledPrograms) -> TemporaryMemberHost:
     def connect(endpoint: str, tls: TlsFiles) -> tuple[EtcdMember, EtcdAdmin]:
         access = etcd_section([endpoint], tls)
         connector = GrpcEtcdConnector(access, clock=SystemClock())
@@ -70,52 +73,52 @@ def throwaway_members(programs: InstalledPrograms) -> TemporaryMemberHost:
 
 
 @pytest.fixture
-def etcd_rig(etcd_binaries: EtcdBinaries, saved: bytes, tmp_path: Path) -> Rig:
-    (tmp_path / "snapshot.db").write_bytes(saved)
+def etcd_hosting(etcd_binaries: EtcdBinaries, saved_snapshot: bytes, tmp_path: Path) -> HostSetup:
+    (tmp_path / "snapshot.db").write_bytes(saved_snapshot)
     programs = InstalledPrograms([etcd_binaries.etcd.parent])
     server = EtcdVersion.parse(etcd_binaries.version)
     assert server is not None
-    return Rig(throwaway_members(programs), EtcdutlRestorer(programs), tmp_path / "snapshot.db", tmp_path, server)
+    return HostSetup(temporary_host(programs), EtcdutlRestorer(programs), tmp_path / "snapshot.db", tmp_path, server)
 
 
 class MemberHostContract:
-    """The promises; heirs bring the fixture `rig`."""
+    """Subclasses provide the `hosting` fixture."""
 
-    def test_two_serve_what_was_restored_side_by_side_and_are_closed_afterwards(self, rig: Rig) -> None:
-        with rig.run(rig.restored("a")) as first, rig.run(rig.restored("b")) as second:
+    def test_runs_two_restored_members_concurrently_and_closes_them(self, hosting: HostSetup) -> None:
+        with hosting.run(hosting.restore("a")) as first, hosting.run(hosting.restore("b")) as second:
             for running in (first, second):
-                assert running.admin.count_keys(deadline=SECONDS) == KEYS
-                assert running.member.read(linearizable=True, deadline=SECONDS) >= KEYS
-                assert running.version == rig.server
+                assert running.admin.count_keys(deadline=TIMEOUT_SECONDS) == KEY_COUNT
+                assert running.member.read(linearizable=True, deadline=TIMEOUT_SECONDS) >= KEY_COUNT
+                assert running.version == hosting.server
 
         with pytest.raises(EtcdError):
-            first.admin.count_keys(deadline=SECONDS)
+            first.admin.count_keys(deadline=TIMEOUT_SECONDS)
 
-    def test_other_minor_is_missing(self, rig: Rig) -> None:
+    def test_reports_a_minor_version_that_is_not_installed(self, hosting: HostSetup) -> None:
         with pytest.raises(ToolMissing):
-            rig.host.version_for(EtcdVersion(3, 99, 0))
+            hosting.host.version_for(EtcdVersion(3, 99, 0))
 
 
 class TestFake(MemberHostContract):
     @pytest.fixture
-    def rig(self, tmp_path: Path) -> Rig:
-        (tmp_path / "snapshot.db").write_bytes(EtcdDatabase.of_keys(KEYS).to_bytes())
-        return Rig(FakeMemberHost(), FakeRestorer(), tmp_path / "snapshot.db", tmp_path, EtcdVersion(3, 5, 30))
+    def hosting(self, tmp_path: Path) -> HostSetup:
+        (tmp_path / "snapshot.db").write_bytes(EtcdDatabase.of_keys(KEY_COUNT).to_bytes())
+        return HostSetup(FakeMemberHost(), FakeRestorer(), tmp_path / "snapshot.db", tmp_path, EtcdVersion(3, 5, 30))
 
 
 @pytest.mark.every_etcd
 class TestEtcd(MemberHostContract):
     @pytest.fixture
-    def rig(self, etcd_rig: Rig) -> Rig:
-        return etcd_rig
+    def hosting(self, etcd_hosting: HostSetup) -> HostSetup:
+        return etcd_hosting
 
 
-def test_process_and_keys_are_gone_afterwards(etcd_rig: Rig) -> None:
-    """Also when the work in between failed; the data directory is the caller's."""
-    data_dir = etcd_rig.restored()
+def test_removes_the_process_and_tls_keys_after_an_error(etcd_hosting: HostSetup) -> None:
+    """The data directory belongs to the caller, so it is kept."""
+    data_dir = etcd_hosting.restore()
     before = set(psutil.Process().children(recursive=True))
 
-    with pytest.raises(ValueError, match="went wrong"), etcd_rig.run(data_dir):
+    with pytest.raises(ValueError, match="went wrong"), etcd_hosting.run(data_dir):
         raise ValueError("went wrong")
 
     assert set(psutil.Process().children(recursive=True)) <= before
@@ -123,28 +126,28 @@ def test_process_and_keys_are_gone_afterwards(etcd_rig: Rig) -> None:
     assert data_dir.is_dir()
 
 
-def test_data_that_etcd_does_not_run_on_is_told_with_its_last_words(etcd_rig: Rig) -> None:
-    """An answer about the snapshot, not about the machine."""
-    data_dir = etcd_rig.restored()
+def test_reports_the_log_if_etcd_cannot_start_from_the_data(etcd_hosting: HostSetup) -> None:
+    """This error indicates a problem with the snapshot, not with the host."""
+    data_dir = etcd_hosting.restore()
     (data_dir / "member" / "snap" / "db").write_bytes(os.urandom(8192))
 
-    with pytest.raises(MemberUnreachable) as caught, etcd_rig.run(data_dir):
+    with pytest.raises(MemberUnreachable) as raised, etcd_hosting.run(data_dir):
         pass
 
-    assert caught.value.context["log"]
+    assert raised.value.context["log"]
 
 
-def test_ports_that_others_take_say_nothing_of_the_data(etcd_rig: Rig, tmp_path: Path) -> None:
-    """A drill must not call a snapshot bad because etcd could not listen."""
+def test_reports_a_port_conflict_as_a_tool_failure(etcd_hosting: HostSetup, tmp_path: Path) -> None:
+    """A drill must not report a snapshot as damaged because etcd could not bind a port."""
     tools = tmp_path / "tools"
     tools.mkdir()
     program = tools / "etcd"
     program.write_text(
-        f'#!/bin/sh\nif [ "$1" = --version ]; then echo "etcd Version: {etcd_rig.server}"; exit; fi\n'
+        f'#!/bin/sh\nif [ "$1" = --version ]; then echo "etcd Version: {etcd_hosting.server}"; exit; fi\n'
         "echo 'listen tcp 127.0.0.1:2379: bind: address already in use'\nexit 1\n"
     )
     program.chmod(0o755)
-    rig = replace(etcd_rig, host=throwaway_members(InstalledPrograms([tools])))
+    hosting = replace(etcd_hosting, host=temporary_host(InstalledPrograms([tools])))
 
-    with pytest.raises(ToolFailed, match=r"selected ports .* were already in use"), rig.run(rig.restored()):
+    with pytest.raises(ToolFailed, match=r"selected ports .* were already in use"), hosting.run(hosting.restore()):
         pass

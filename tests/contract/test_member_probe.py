@@ -1,4 +1,4 @@
-"""What every MemberProbe promises, over the fake and over real etcd alike."""
+"""The `MemberProbe` contract, for the fake and for real etcd."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from contract import etcd_rigs
+from contract.etcd_clusters import FakeClusterDriver, RealClusterDriver
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.members.observation import CertificateRole, HttpProbe
@@ -19,119 +19,131 @@ from fakes.member_probe import FakeMemberProbe
 from fakes.until import until
 from real.peers.local_cluster import LocalCluster
 
-SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 
 
-class FakeRig(etcd_rigs.FakeRig):
+class FakeProbedCluster(FakeClusterDriver):
     def __init__(self) -> None:
         super().__init__()
         self.probe: MemberProbe = FakeMemberProbe(self.cluster, now=lambda: datetime.now(UTC))
         self.peer_url = self.cluster.members[0].row.peer_urls[0]
 
-    def distrusting(self, directory: Path) -> MemberProbe:
+    def probe_with_wrong_ca(self, directory: Path) -> MemberProbe:
         other = FakeCluster.of_three()
         other.members[0].tls_problem = "server certificate verification failed"
         return FakeMemberProbe(other)
 
 
-class RealRig(etcd_rigs.RealRig):
+class RealProbedCluster(RealClusterDriver):
     def __init__(self, cluster: LocalCluster) -> None:
         super().__init__(cluster)
         self.section = etcd_section(cluster.endpoints, cluster.client_tls)
         self.probe: MemberProbe = HttpMemberProbe(self.section, clock=SystemClock())
         self.peer_url = cluster.members[0].settings.peer_url
 
-    def distrusting(self, directory: Path) -> MemberProbe:
-        """Return a probe that trusts another authority than the cluster's."""
-        stranger = authority_in(directory)
-        return HttpMemberProbe(self.section.model_copy(update={"cacert": stranger.ca}), clock=SystemClock())
+    def probe_with_wrong_ca(self, directory: Path) -> MemberProbe:
+        other_ca = authority_in(directory)
+        return HttpMemberProbe(self.section.model_copy(update={"cacert": other_ca.ca}), clock=SystemClock())
 
 
-Rig = FakeRig | RealRig
+ProbedCluster = FakeProbedCluster | RealProbedCluster
 
 
-def failures(visit: HttpProbe) -> set[str]:
-    """Return the codes with which the pages failed."""
-    pages = (visit.clock, visit.metrics, visit.live, visit.health, visit.ready, visit.command_line)
+def failure_codes(result: HttpProbe) -> set[str]:
+    pages = (result.clock, result.metrics, result.live, result.health, result.ready, result.command_line)
     return {page.failure_code for page in pages}
 
 
-def until_seen(rig: Rig, is_seen: Callable[[HttpProbe], bool]) -> HttpProbe:
-    """Visit the first member until what an election or a connection between members brings is seen."""
-    return until(lambda: rig.probe.probe_http(rig.cluster.endpoints[0], deadline=SECONDS), is_seen)
+def probe_until(etcd: ProbedCluster, condition: Callable[[HttpProbe], bool]) -> HttpProbe:
+    """Probe the first member until `condition` is true. Elections and peer connections take time."""
+    return until(lambda: etcd.probe.probe_http(etcd.cluster.endpoints[0], deadline=TIMEOUT_SECONDS), condition)
 
 
-def is_whole(visit: HttpProbe) -> bool:
-    """/livez and /readyz came late; where they are missing, that is what is said."""
-    health, metrics, checks = visit.health.value, visit.metrics.value, (visit.live, visit.ready)
-    passes = all(each.failure_code == "http.404" or (each.value and each.value.is_passed) for each in checks)
+def is_fully_healthy(result: HttpProbe) -> bool:
+    """Return whether all checks pass. Older etcd versions have no /livez or /readyz, and respond with 404."""
+    health = result.health.value
+    metrics = result.metrics.value
+    checks = (result.live, result.ready)
+    passes = all(check.failure_code == "http.404" or (check.value and check.value.is_passed) for check in checks)
     return bool(passes and health and health.is_healthy and metrics and len(metrics.active_peers) == 2)
 
 
 class MemberProbeContract:
-    """The promises. Heirs give `rig`, whose members are started again for each test."""
+    """Subclasses provide the `etcd` fixture, which restarts stopped members before each test."""
 
-    def test_visit_to_a_healthy_member_answers_every_page(self, rig: Rig) -> None:
-        visit = until_seen(rig, is_whole)
+    def test_reads_every_endpoint_of_a_healthy_member(self, etcd: ProbedCluster) -> None:
+        result = probe_until(etcd, is_fully_healthy)
 
-        assert visit.metrics.value.has_leader
-        assert visit.metrics.value.db_quota_bytes
-        assert visit.clock.value.min_skew_seconds < 1
-        assert visit.certificate.value.role is CertificateRole.SERVER
-        assert visit.command_line.value[0].endswith("etcd")
-        assert any(word.startswith("--name") for word in visit.command_line.value)
+        assert result.metrics.value.has_leader
+        assert result.metrics.value.db_quota_bytes
+        assert result.clock.value.min_skew_seconds < 1
+        assert result.certificate.value.role is CertificateRole.SERVER
+        assert result.command_line.value[0].endswith("etcd")
+        assert any(argument.startswith("--name") for argument in result.command_line.value)
 
-    def test_certificates_are_those_of_a_peer_port_our_own_and_none_without_tls(self, rig: Rig) -> None:
+    def test_reads_peer_and_local_certificates_and_skips_plain_http(self, etcd: ProbedCluster) -> None:
         peer, plain = (
-            rig.probe.certificate(url, role=CertificateRole.PEER, deadline=SECONDS)
-            for url in (rig.peer_url, rig.peer_url.replace("https:", "http:"))
+            etcd.probe.certificate(url, role=CertificateRole.PEER, deadline=TIMEOUT_SECONDS)
+            for url in (etcd.peer_url, etcd.peer_url.replace("https:", "http:"))
         )
-        ours, authority = rig.probe.local_certificates().value
+        client, authority = etcd.probe.local_certificates().value
 
-        assert (peer.value.role, peer.value.source, plain.was_attempted) == (CertificateRole.PEER, rig.peer_url, False)
+        assert peer.value.role == CertificateRole.PEER
+        assert peer.value.source == etcd.peer_url
+        assert plain.was_attempted is False
         assert peer.value.not_after > datetime.now(UTC)
-        assert (ours.role, authority.role) == (CertificateRole.CLIENT, CertificateRole.CA)
-        assert ours.is_signed_by(authority)
+        assert client.role == CertificateRole.CLIENT
+        assert authority.role == CertificateRole.CA
+        assert client.is_signed_by(authority)
 
-    def test_url_that_is_none_is_an_answer(self, rig: Rig, tmp_path: Path) -> None:
-        """Member lists hold whatever somebody once typed."""
-        for url in (f"unix://{tmp_path}/etcd.sock", "not a url", rig.peer_url.replace("https:", "ftp:")):
-            assert failures(rig.probe.probe_http(url, deadline=SECONDS)) == {"config"}
-            assert rig.probe.certificate(url, role=CertificateRole.PEER, deadline=SECONDS).failure_code == "config"
+    def test_reports_an_invalid_url_without_raising(self, etcd: ProbedCluster, tmp_path: Path) -> None:
+        """A member list can contain any URL that an administrator entered."""
+        for url in (f"unix://{tmp_path}/etcd.sock", "not a url", etcd.peer_url.replace("https:", "ftp:")):
+            assert failure_codes(etcd.probe.probe_http(url, deadline=TIMEOUT_SECONDS)) == {"config"}
+            assert (
+                etcd.probe.certificate(url, role=CertificateRole.PEER, deadline=TIMEOUT_SECONDS).failure_code
+                == "config"
+            )
 
-    def test_certificate_that_is_not_accepted_is_told_all_the_same(self, rig: Rig, tmp_path: Path) -> None:
-        """So that an expired certificate can be told from a foreign one."""
-        visit = rig.distrusting(tmp_path / "stranger").probe_http(rig.cluster.endpoints[0], deadline=SECONDS)
+    def test_returns_a_certificate_that_fails_verification(self, etcd: ProbedCluster, tmp_path: Path) -> None:
+        """The caller needs the certificate to distinguish expiry from an unknown CA."""
+        result = etcd.probe_with_wrong_ca(tmp_path / "other_ca").probe_http(
+            etcd.cluster.endpoints[0], deadline=TIMEOUT_SECONDS
+        )
 
-        assert (failures(visit), visit.certificate.is_known) == ({"etcd.tls"}, True)
+        assert failure_codes(result) == {"etcd.tls"}
+        assert result.certificate.is_known is True
 
-    def test_members_that_are_gone_without_quorum_or_hanging_are_answers(self, rig: Rig) -> None:
-        """Pages that need no quorum come first, so they are there when the others fail."""
-        first, second, _ = rig.cluster.endpoints
-        rig.stop(1)
-        rig.stop(2)
+    def test_reports_stopped_leaderless_and_paused_members_without_raising(self, etcd: ProbedCluster) -> None:
+        """Endpoints that need no quorum are probed first, so their results are available if the others fail."""
+        first, second, _ = etcd.cluster.endpoints
+        etcd.stop(1)
+        etcd.stop(2)
 
-        assert failures(rig.probe.probe_http(second, deadline=SECONDS)) == {"etcd.unreachable"}
+        assert failure_codes(etcd.probe.probe_http(second, deadline=TIMEOUT_SECONDS)) == {"etcd.unreachable"}
         assert (
-            rig.probe.certificate(second, role=CertificateRole.PEER, deadline=SECONDS).failure_code
+            etcd.probe.certificate(second, role=CertificateRole.PEER, deadline=TIMEOUT_SECONDS).failure_code
             == "etcd.unreachable"
         )
-        alone = until_seen(rig, lambda visit: visit.health.value is not None and not visit.health.value.is_healthy)
-        assert (alone.metrics.is_known, alone.clock.is_known) == (True, True)
-        rig.pause()
-        hanging = rig.probe.probe_http(first, deadline=1)
-        rig.stop(0)
-        assert failures(hanging) == {"etcd.timeout"}
+        survivor = probe_until(
+            etcd, lambda result: result.health.value is not None and not result.health.value.is_healthy
+        )
+        assert survivor.metrics.is_known is True
+        assert survivor.clock.is_known is True
+        etcd.pause()
+        hanging = etcd.probe.probe_http(first, deadline=1)
+        etcd.stop(0)
+        assert failure_codes(hanging) == {"etcd.timeout"}
 
 
 class TestFakeMemberProbe(MemberProbeContract):
     @pytest.fixture
-    def rig(self) -> FakeRig:
-        return FakeRig()
+    def etcd(self) -> FakeProbedCluster:
+        return FakeProbedCluster()
 
 
 @pytest.mark.every_etcd
 class TestHttpMemberProbe(MemberProbeContract):
     @pytest.fixture
-    def rig(self, shared_cluster: LocalCluster) -> RealRig:
-        return RealRig(shared_cluster)
+    def etcd(self, shared_cluster: LocalCluster) -> RealProbedCluster:
+        return RealProbedCluster(shared_cluster)

@@ -1,4 +1,4 @@
-"""Every receiver keeps the contract of the port: webhooks of every form over real HTTP, and the fake."""
+"""The `Notifier` contract, for the fake and for every webhook format over real HTTP."""
 
 from __future__ import annotations
 
@@ -18,33 +18,42 @@ from real.peers.webhook_receiver import WebhookReceiver
 
 
 @pytest.fixture(params=["fake", "slack", "generic", "teams", "pagerduty"])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Notifier, Callable[[], int]]]:
-    """A receiver that refuses its first message and has trouble with its second, and how many it has taken."""
+def notifier_and_count(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Notifier, Callable[[], int]]]:
+    """A notifier, and a function that counts its successful deliveries.
+
+    The receiver rejects the first message, and fails temporarily on the second.
+    """
     if request.param == "fake":
         kinds = (NotificationRefused, NotificationFailed)
-        fake = FakeNotifier(faults=[kind("no", subject="receiver oncall", next_step="Look.") for kind in kinds])
+        fake = FakeNotifier(faults=[kind("failed", subject="receiver oncall", next_step="Check it.") for kind in kinds])
         yield fake, lambda: len(fake.delivered)
         return
     (tmp_path / "key").write_text("0123456789abcdef0123456789ABCDEF\n")
     key = {"routing_key_file": tmp_path / "key"} if request.param == "pagerduty" else {}
     with WebhookReceiver(400, 503) as receiver:
-        receiver.judge = getattr(webhook_receiver, request.param, receiver.judge)
+        if request.param == "teams":
+            receiver.judge = webhook_receiver.teams
+        elif request.param == "pagerduty":
+            receiver.judge = webhook_receiver.pagerduty
         section = NotificationSection(name="oncall", format=request.param, url=receiver.url, attempts=1, **key)
         yield Webhook(section, pause=lambda _seconds: None), lambda: len(receiver.posted) - 2
 
 
-def test_check_sends_nothing_refusal_is_told_apart_from_trouble_and_a_message_arrives_once(
-    place: tuple[Notifier, Callable[[], int]],
+def test_distinguishes_rejection_from_temporary_failure_and_delivers_once(
+    notifier_and_count: tuple[Notifier, Callable[[], int]],
 ) -> None:
-    notifier, count = place
+    notifier, delivery_count = notifier_and_count
 
-    notifier.check()
-    with pytest.raises(NotificationRefused) as refused:
+    notifier.check()  # must not send a message
+    with pytest.raises(NotificationRefused) as rejected:
         notifier.deliver(message())
     with pytest.raises(NotificationFailed) as failed:
         notifier.deliver(message())
     notifier.deliver(message())
 
-    assert (refused.value.retryable, failed.value.retryable, count(), notifier.name) == (False, True, 1, "oncall")
-    assert "oncall" in refused.value.subject
-    assert refused.value.next_step
+    assert not rejected.value.retryable
+    assert "oncall" in rejected.value.subject
+    assert rejected.value.next_step
+    assert failed.value.retryable
+    assert delivery_count() == 1
+    assert notifier.name == "oncall"

@@ -1,13 +1,13 @@
-"""What every ObjectServer promises: the fake, and a real kube-apiserver without controllers.
+"""The `ObjectServer` contract, for the fake and for a real kube-apiserver without controllers.
 
-A test has a namespace of its own, `place.namespace`, and sends what etcd stores.
+Each test has its own namespace. Request bodies use the encoding that Kubernetes stores in etcd.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -20,196 +20,265 @@ from fakes.object_server import FakeObjectServer
 from fakes.objects import entry
 from real.peers.kube_apiserver import KubeApiserver
 
+WIDGETS = ApiResource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
+OLD_DATA = {"x": "1"}
+NEW_DATA = {"x": "2"}
+
 
 @dataclass(frozen=True)
-class Place:
-    """A server and a namespace in it."""
+class Collection:
+    """The objects of one core kind in one namespace. The default object name is `a`."""
 
     server: ObjectServer
     namespace: str
+    kind: str = "ConfigMap"
 
-    def resource(self, kind: str, group: str = "") -> ApiResource:
-        return self.server.resources().for_kind(group, kind)
+    @property
+    def resource(self) -> ApiResource:
+        return self.server.resources().for_kind("", self.kind)
 
-    def body(self, kind: str = "ConfigMap", **fields: Any) -> bytes:
-        return entry(kind, **{"namespace": self.namespace, **fields})[1]
+    def create(self, *, dry_run: bool = False, manager: str = "", **fields: Any) -> KubernetesObject:
+        return self.server.create(self.resource, self.namespace, self._encode(fields), dry_run=dry_run, manager=manager)
 
-    def call(self, verb: str, *words: Any, kind: str = "ConfigMap", **options: Any) -> Any:
-        return getattr(self.server, verb)(self.resource(kind), self.namespace, *words, **options)
+    def get(self, name: str) -> KubernetesObject | None:
+        return self.server.get(self.resource, self.namespace, name)
 
-    def create(self, kind: str = "ConfigMap", **fields: Any) -> KubernetesObject:
-        return self.server.create(self.resource(kind), self.namespace, self.body(kind, **fields))
+    def replace(self, target: str, *, dry_run: bool = False, **fields: Any) -> KubernetesObject:
+        return self.server.replace(self.resource, self.namespace, target, self._encode(fields), dry_run=dry_run)
 
-    def get(self) -> KubernetesObject | None:
-        return self.server.get(self.resource("ConfigMap"), self.namespace, "a")
+    def merge(self, name: str, patch: dict[str, Any]) -> KubernetesObject:
+        return self.server.merge(self.resource, self.namespace, name, patch)
+
+    def delete(self, name: str, *, uid: str) -> None:
+        self.server.delete(self.resource, self.namespace, name, uid=uid)
+
+    def items(self, *, only_metadata: bool = False) -> list[KubernetesObject]:
+        return list(self.server.list(self.resource, self.namespace, only_metadata=only_metadata))
+
+    def _encode(self, fields: dict[str, Any]) -> bytes:
+        _, value = entry(self.kind, **{"namespace": self.namespace, **fields})
+        return value
 
 
-WIDGETS = ApiResource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
-ONE, TWO = {"x": "1"}, {"x": "2"}
-# What is asked where the ConfigMap `a` is there, the error, and the words that a restore knows it by.
-REFUSED = [
-    pytest.param(lambda p: p.create(), ResourceConflict, "already exists", id="a name that is taken"),
-    pytest.param(
-        lambda p: p.call("create", p.body(), dry_run=True), ResourceConflict, "already exists", id="also in a dry run"
-    ),
-    pytest.param(
-        lambda p: p.create(name="b", resourceVersion="5"),
-        ApiUnreachable,
-        "resourceVersion should not be",
-        id="a version",
-    ),
-    pytest.param(
-        lambda p: replace(p, namespace="nowhere").create(), ResourceMissing, "nowhere", id="a missing namespace"
-    ),
-    pytest.param(
-        lambda p: p.create(name="b", namespace="c"),
-        ResourceInvalid,
-        "namespace",
-        id="another namespace than the path's",
-    ),
-    pytest.param(
-        lambda p: p.call("replace", "a", p.body(name="b")), ResourceInvalid, "name", id="another name than the path's"
-    ),
-    pytest.param(
-        lambda p: p.call("replace", "a", p.body(uid="another")), ResourceConflict, None, id="replacing another life"
-    ),
-    pytest.param(lambda p: p.call("delete", "a", uid="another"), ResourceConflict, None, id="deleting another life"),
-    pytest.param(lambda p: p.call("replace", "b", p.body(name="b")), ResourceMissing, None, id="replacing nothing"),
-    pytest.param(lambda p: p.call("merge", "b", {"data": TWO}), ResourceMissing, None, id="merging nothing"),
-    pytest.param(lambda p: p.call("delete", "b", uid="any"), ResourceMissing, None, id="deleting nothing"),
-    pytest.param(lambda p: list(p.server.list(WIDGETS)), ResourceMissing, None, id="a collection that is not served"),
-]
+@contextmanager
+def fails_and_keeps_existing(
+    config_maps: Collection, error: type[Exception], match: str | None = None
+) -> Iterator[None]:
+    """Create the ConfigMap `a`, and check that the block raises `error` without changing it.
+
+    `match` is the server's message, which a restore uses to classify the error.
+    """
+    existing = config_maps.create(name="a")
+    with pytest.raises(error, match=match):
+        yield
+    assert config_maps.get("a") == existing
 
 
 class ObjectServerContract:
-    """The promises. Heirs bring `place`."""
+    """Subclasses provide the `config_maps` fixture."""
 
-    @pytest.mark.parametrize(("ask", "error", "words"), REFUSED)
-    def test_is_refused(self, place: Place, ask: Callable[..., object], error: type[Exception], words: str) -> None:
-        made = place.create()
+    @pytest.mark.parametrize("dry_run", [pytest.param(False, id="write"), pytest.param(True, id="dry run")])
+    def test_create_rejects_an_existing_name(self, config_maps: Collection, dry_run: bool) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceConflict, "already exists"):
+            config_maps.create(name="a", dry_run=dry_run)
 
-        with pytest.raises(error, match=words):
-            ask(place)
+    def test_create_rejects_a_resource_version(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ApiUnreachable, "resourceVersion should not be"):
+            config_maps.create(name="b", resourceVersion="5")
 
-        assert place.get() == made
+    def test_create_rejects_a_missing_namespace(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceMissing, "nowhere"):
+            Collection(config_maps.server, "nowhere").create()
 
-    def test_object_is_created_with_a_life_of_its_own(self, place: Place) -> None:
-        """The uid and the times of the old one are not taken over, and neither is its deletion."""
-        then = "2020-01-01T00:00:00Z"
+    def test_create_rejects_a_namespace_that_differs_from_the_path(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceInvalid, "namespace"):
+            config_maps.create(name="b", namespace="c")
 
-        made = place.create(data=ONE, labels={"app": "web"}, uid="old", creationTimestamp=then, deletionTimestamp=then)
+    def test_replace_rejects_a_name_that_differs_from_the_path(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceInvalid, "name"):
+            config_maps.replace("a", name="b")
 
-        assert (made, made["data"], made["metadata"]["labels"]) == (place.get(), ONE, {"app": "web"})
-        assert made["metadata"]["uid"] not in ("", "old")
-        assert (made["metadata"]["creationTimestamp"] == then, "deletionTimestamp" in made["metadata"]) == (
-            False,
-            False,
+    def test_replace_rejects_a_different_uid(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceConflict):
+            config_maps.replace("a", uid="another")
+
+    def test_delete_rejects_a_different_uid(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceConflict):
+            config_maps.delete("a", uid="another")
+
+    def test_replace_rejects_a_missing_object(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceMissing):
+            config_maps.replace("b", name="b")
+
+    def test_merge_rejects_a_missing_object(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceMissing):
+            config_maps.merge("b", {"data": NEW_DATA})
+
+    def test_delete_rejects_a_missing_object(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceMissing):
+            config_maps.delete("b", uid="any")
+
+    def test_list_rejects_an_unknown_resource_type(self, config_maps: Collection) -> None:
+        with fails_and_keeps_existing(config_maps, ResourceMissing):
+            list(config_maps.server.list(WIDGETS))
+
+    def test_create_resets_the_uid_and_timestamps(self, config_maps: Collection) -> None:
+        past = "2020-01-01T00:00:00Z"
+
+        created = config_maps.create(
+            data=OLD_DATA, labels={"app": "web"}, uid="old", creationTimestamp=past, deletionTimestamp=past
         )
 
-    def test_fields_of_a_new_object_belong_to_who_is_named(self, place: Place) -> None:
-        """What the body says of managers is dropped: a second write has to say it, unless there was only one."""
-        said = {"manager": "argocd", "operation": "Apply", "apiVersion": "v1", "fieldsType": "FieldsV1"}
-        body = place.body(data=ONE, managedFields=[{**said, "fieldsV1": {"f:data": {"f:x": {}}}}])
+        assert created == config_maps.get("a")
+        assert created["data"] == OLD_DATA
+        assert created["metadata"]["labels"] == {"app": "web"}
+        assert created["metadata"]["uid"] not in ("", "old")
+        assert created["metadata"]["creationTimestamp"] != past
+        assert "deletionTimestamp" not in created["metadata"]
 
-        [kept] = place.call("create", body, manager="kubectl-create")["metadata"]["managedFields"]
+    def test_create_assigns_all_fields_to_the_requesting_manager(self, config_maps: Collection) -> None:
+        """The server ignores `managedFields` in the body, so restoring several managers requires a second write."""
+        original = {
+            "manager": "argocd",
+            "operation": "Apply",
+            "apiVersion": "v1",
+            "fieldsType": "FieldsV1",
+            "fieldsV1": {"f:data": {"f:x": {}}},
+        }
 
-        assert (kept["manager"], kept["operation"]) == ("kubectl-create", "Update")
-        assert kept["fieldsV1"] == {"f:data": {".": {}, "f:x": {}}}
+        created = config_maps.create(data=OLD_DATA, managedFields=[original], manager="kubectl-create")
 
-    def test_each_name_is_given_once_to_threads_that_write_at_once(self, place: Place) -> None:
+        [managed] = created["metadata"]["managedFields"]
+        assert managed["manager"] == "kubectl-create"
+        assert managed["operation"] == "Update"
+        assert managed["fieldsV1"] == {"f:data": {".": {}, "f:x": {}}}
+
+    def test_only_one_concurrent_create_succeeds_per_name(self, config_maps: Collection) -> None:
         def create(number: int) -> str | None:
             with suppress(ResourceConflict):
-                return str(place.create(name=f"c{number % 20}")["metadata"]["uid"])
+                return str(config_maps.create(name=f"c{number % 20}")["metadata"]["uid"])
             return None
 
         with ThreadPoolExecutor(16) as pool:
             uids = sorted(filter(None, pool.map(create, range(40))))
 
-        assert (len(uids), sorted(each["metadata"]["uid"] for each in place.call("list"))) == (20, uids)
+        assert len(uids) == 20
+        assert sorted(item["metadata"]["uid"] for item in config_maps.items()) == uids
 
-    def test_dry_runs_and_replacements_that_change_nothing_keep_nothing(self, place: Place) -> None:
-        assert (place.call("create", place.body(data=ONE), dry_run=True)["data"], place.get()) == (ONE, None)
+    def test_dry_runs_and_identical_replacements_write_nothing(self, config_maps: Collection) -> None:
+        assert config_maps.create(data=OLD_DATA, dry_run=True)["data"] == OLD_DATA
+        assert config_maps.get("a") is None
 
-        made = place.create(data=ONE)
-        assert (place.call("replace", "a", place.body(data=TWO), dry_run=True)["data"], place.get()) == (TWO, made)
-        same = place.call("replace", "a", place.body(data=ONE))
-        assert same["metadata"]["resourceVersion"] == made["metadata"]["resourceVersion"]
+        created = config_maps.create(data=OLD_DATA)
+        assert config_maps.replace("a", data=NEW_DATA, dry_run=True)["data"] == NEW_DATA
+        assert config_maps.get("a") == created
 
-    def test_the_last_write_wins_unless_it_names_a_stale_version(self, place: Place) -> None:
-        """A merge changes what it names, and None takes a field out."""
-        first = place.create(data=ONE)["metadata"]
-        stale = {"resourceVersion": first["resourceVersion"]}
+        replaced = config_maps.replace("a", data=OLD_DATA)
+        assert replaced["metadata"]["resourceVersion"] == created["metadata"]["resourceVersion"]
 
-        assert place.call("replace", "a", place.body(data={"x": "2", "y": "1"}))["metadata"]["uid"] == first["uid"]
-        assert place.call("merge", "a", {"data": {"x": None, "z": "1"}})["data"] == {"y": "1", "z": "1"}
-        for verb, change in (("replace", place.body(**stale)), ("merge", {"metadata": stale, "data": TWO})):
-            with pytest.raises(ResourceConflict):
-                place.call(verb, "a", change)
+    def test_updates_succeed_unless_they_specify_a_stale_version(self, config_maps: Collection) -> None:
+        original = config_maps.create(data=OLD_DATA)["metadata"]
 
-    def test_object_goes_once_no_finalizer_holds_it(self, place: Place) -> None:
-        place.call("delete", "a", uid=place.create()["metadata"]["uid"])
-        assert place.get() is None
+        replaced = config_maps.replace("a", data={"x": "2", "y": "1"})
+        merged = config_maps.merge("a", {"data": {"x": None, "z": "1"}})
 
-        place.call("delete", "a", uid=place.create(finalizers=["example.com/backup"])["metadata"]["uid"])
-        assert "deletionTimestamp" in place.get()["metadata"]
-        place.call("merge", "a", {"metadata": {"finalizers": None}})
-        assert place.get() is None
+        assert replaced["metadata"]["uid"] == original["uid"]
+        assert merged["data"] == {"y": "1", "z": "1"}
+        with pytest.raises(ResourceConflict):
+            config_maps.replace("a", resourceVersion=original["resourceVersion"])
+        with pytest.raises(ResourceConflict):
+            config_maps.merge("a", {"metadata": {"resourceVersion": original["resourceVersion"]}, "data": NEW_DATA})
 
-    def test_namespace_that_is_going_takes_nothing_and_keeps_its_name(self, place: Place) -> None:
-        cluster = replace(place, namespace="")
-        uid = cluster.call("get", place.namespace, kind="Namespace")["metadata"]["uid"]
-        cluster.call("delete", place.namespace, kind="Namespace", uid=uid)
+    def test_deletion_waits_for_finalizers(self, config_maps: Collection) -> None:
+        plain = config_maps.create()
+        config_maps.delete("a", uid=plain["metadata"]["uid"])
+        assert config_maps.get("a") is None
+
+        protected = config_maps.create(finalizers=["example.com/backup"])
+        config_maps.delete("a", uid=protected["metadata"]["uid"])
+        assert "deletionTimestamp" in config_maps.get("a")["metadata"]
+
+        config_maps.merge("a", {"metadata": {"finalizers": None}})
+        assert config_maps.get("a") is None
+
+    def test_terminating_namespace_rejects_objects_and_cannot_be_recreated(self, config_maps: Collection) -> None:
+        namespaces = Collection(config_maps.server, "", "Namespace")
+        name = config_maps.namespace
+
+        namespaces.delete(name, uid=namespaces.get(name)["metadata"]["uid"])
 
         with pytest.raises(ApiDenied, match="being terminated"):
-            place.create()
+            config_maps.create()
         with pytest.raises(ResourceConflict, match="being deleted"):
-            cluster.create("Namespace", name=place.namespace)
+            namespaces.create(name=name)
 
-    def test_address_of_a_service_and_type_of_a_secret_stay_theirs(self, place: Place) -> None:
+    def test_rejects_a_cluster_ip_that_is_in_use(self, config_maps: Collection) -> None:
+        services = replace(config_maps, kind="Service")
         spec = {"ports": [{"port": 80}]}
-        address = place.create("Service", spec=spec)["spec"]["clusterIP"]
-        place.create("Secret", data={"x": "YQ=="}, type="Opaque")
+        address = services.create(spec=spec)["spec"]["clusterIP"]
 
         with pytest.raises(ResourceInvalid, match="already allocated"):
-            place.create("Service", name="b", spec={**spec, "clusterIP": address})
+            services.create(name="b", spec={**spec, "clusterIP": address})
+
+    def test_rejects_changing_the_type_of_a_secret(self, config_maps: Collection) -> None:
+        secrets = replace(config_maps, kind="Secret")
+        secrets.create(data={"x": "YQ=="}, type="Opaque")
+
         with pytest.raises(ResourceInvalid, match="immutable"):
-            place.call("replace", "a", place.body("Secret", type="other"), kind="Secret")
+            secrets.replace("a", type="other")
 
-    def test_list_is_of_one_namespace_or_of_all(self, place: Place) -> None:
-        """With the metadata alone where nothing else is asked for. A missing namespace has nothing, and is no error."""
-        made, nowhere = [place.create(name=name, data=ONE) for name in "ab"], replace(place, namespace="nowhere")
+    def test_lists_one_namespace_or_all_namespaces(self, config_maps: Collection) -> None:
+        expected = [config_maps.create(name=name, data=OLD_DATA)["metadata"] for name in ("a", "b")]
 
-        here, brief = list(place.call("list")), list(place.call("list", only_metadata=True))
-        everywhere = [each["metadata"] for each in replace(place, namespace="").call("list")]
+        full = config_maps.items()
+        metadata_only = config_maps.items(only_metadata=True)
+        cluster_wide = [item["metadata"] for item in Collection(config_maps.server, "").items()]
 
-        assert [(each["metadata"], each["data"]) for each in here] == [(each["metadata"], ONE) for each in made]
-        assert [each for each in everywhere if each["namespace"] == place.namespace] == [b["metadata"] for b in brief]
-        assert (len(brief), "data" in brief[0], nowhere.get(), list(nowhere.call("list"))) == (2, False, None, [])
+        assert [item["metadata"] for item in full] == expected
+        assert [item["data"] for item in full] == [OLD_DATA, OLD_DATA]
+        assert [item["metadata"] for item in metadata_only] == expected
+        assert "data" not in metadata_only[0]
+        assert [metadata for metadata in cluster_wide if metadata["namespace"] == config_maps.namespace] == expected
 
-    def test_collections_are_discovered(self, place: Place) -> None:
-        kinds = [place.resource("Deployment", "apps"), place.resource("Namespace"), place.resource("ConfigMap")]
+    def test_missing_namespace_is_empty(self, config_maps: Collection) -> None:
+        config_maps.create()
+        missing = Collection(config_maps.server, "nowhere")
 
-        assert (kinds[0].label, kinds[0].api_version) == ("deployments.apps", "apps/v1")
-        assert [(each.is_namespaced, each.has_status) for each in kinds] == [(True, True), (False, True), (True, False)]
-        assert {"get", "list", "create", "update", "patch", "delete"} <= kinds[2].verbs
-        assert place.resource("Widget", "example.com") is None
+        assert missing.get("a") is None
+        assert missing.items() == []
+
+    def test_discovers_resource_types(self, config_maps: Collection) -> None:
+        resources = config_maps.server.resources()
+
+        deployments = resources.for_kind("apps", "Deployment")
+        assert deployments.label == "deployments.apps"
+        assert deployments.api_version == "apps/v1"
+        assert deployments.is_namespaced
+        assert deployments.has_status
+        namespaces = resources.for_kind("", "Namespace")
+        assert not namespaces.is_namespaced
+        assert namespaces.has_status
+        assert config_maps.resource.is_namespaced
+        assert not config_maps.resource.has_status
+        assert {"get", "list", "create", "update", "patch", "delete"} <= config_maps.resource.verbs
+        assert resources.for_kind("example.com", "Widget") is None
 
 
 class TestFakeObjectServer(ObjectServerContract):
     @pytest.fixture
-    def place(self) -> Place:
+    def config_maps(self) -> Collection:
         server = FakeObjectServer()
         server.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
-        return Place(server, "shop")
+        return Collection(server, "shop")
 
 
 @pytest.mark.slow
 class TestKubernetesObjects(ObjectServerContract):
     @pytest.fixture
-    def place(self, kube_apiserver: KubeApiserver, kube_namespace: str) -> Iterator[Place]:
-        from etcd_dr.adapters.kubernetes.login import open_api  # noqa: PLC0415 - a second of work that the fake spares
+    def config_maps(self, kube_apiserver: KubeApiserver, kube_namespace: str) -> Iterator[Collection]:
+        from etcd_dr.adapters.kubernetes.login import open_api  # noqa: PLC0415 - takes a second to import
         from etcd_dr.adapters.kubernetes.objects import KubernetesObjects  # noqa: PLC0415 - as above
 
         server = KubernetesObjects(open_api(kubeconfig=kube_apiserver.admin_kubeconfig))
-        yield Place(server, kube_namespace)
+        yield Collection(server, kube_namespace)
         server.close()

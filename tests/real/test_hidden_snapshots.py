@@ -67,8 +67,8 @@ class Bucket:
             snapshot_ids.append(self.json("snapshot", "import", file, *options)["imported"][0]["snapshot"]["id"])
         return snapshot_ids
 
-    def json(self, *words: object) -> dict[str, Any]:
-        result = self.cli(*words, "-o", "json")
+    def json(self, *arguments: object) -> dict[str, Any]:
+        result = self.cli(*arguments, "-o", "json")
         assert result.out, result.err
         return result.document
 
@@ -120,13 +120,17 @@ def test_undelete_reverts_a_recursive_delete(
 
     dry_run = bucket.json("snapshot", "undelete", "--dry-run")
 
-    assert (dry_run["cluster"], dry_run["objects"], bucket.keys()) == ("prod", keys, [])
+    assert dry_run["cluster"] == "prod"
+    assert dry_run["objects"] == keys
+    assert bucket.keys() == []
     assert dry_run.keys() == examples()["snapshot undelete"].keys()
 
     result = bucket.cli("snapshot", "undelete")
 
     assert result.status == 0, result.err
-    assert (bucket.keys(), bucket.listed_ids(), bucket.hidden_ids()) == (keys, snapshot_ids, [])
+    assert bucket.keys() == keys
+    assert bucket.listed_ids() == snapshot_ids
+    assert bucket.hidden_ids() == []
     assert bucket.cli("snapshot", "verify", "--all").status == 0
     assert bucket.json("snapshot", "undelete")["objects"] == []
 
@@ -141,7 +145,8 @@ def test_commands_report_that_all_snapshots_are_hidden(bucket: Bucket, shared_cl
     assert bucket.hidden_ids() == snapshot_ids
     assert by_code(bucket.json("health")["findings"])["snapshot.hidden"]["severity"] == "critical"
     readiness = bucket.json("readiness")
-    assert (readiness["recoverable"], readiness["reasons"][0]["code"]) == ("no", "snapshot.hidden")
+    assert readiness["recoverable"] == "no"
+    assert readiness["reasons"][0]["code"] == "snapshot.hidden"
     fetch = ("snapshot", "fetch", "--to", bucket.directory / "fetched.db")
     for command in (("snapshot", "list"), ("health",), ("readiness",), fetch, ("snapshot", "show", snapshot_ids[0])):
         text = output(bucket.cli(*command))
@@ -159,10 +164,8 @@ def test_older_snapshot_is_not_used_without_a_warning(bucket: Bucket, shared_clu
 
     assert bucket.hidden_ids() == [newest]
     readiness = bucket.json("readiness")
-    assert (readiness["snapshot_id"], by_code(readiness["reasons"])["snapshot.hidden"]["weight"]) == (
-        older,
-        "reservation",
-    )
+    assert readiness["snapshot_id"] == older
+    assert by_code(readiness["reasons"])["snapshot.hidden"]["weight"] == "reservation"
     assert by_code(bucket.json("health")["findings"])["snapshot.hidden"]["severity"] == "critical"
     assert newest in output(bucket.cli("snapshot", "fetch", "--to", bucket.directory / "fetched.db"))
     assert bucket.cli("snapshot", "undelete").status == 0
@@ -183,13 +186,15 @@ def test_snapshots_that_etcd_dr_removed_are_neither_reported_nor_restored(bucket
     assert bucket.cli("snapshot", "prune", "--keep-last", 1, "--yes").status == 0
     keys = bucket.keys()
 
-    assert (bucket.hidden_ids(), bucket.json("snapshot", "undelete")["objects"]) == ([], [])
+    assert bucket.hidden_ids() == []
+    assert bucket.json("snapshot", "undelete")["objects"] == []
 
     bucket.delete()
 
     assert bucket.hidden_ids() == [kept]
     assert bucket.cli("snapshot", "undelete").status == 0
-    assert (bucket.keys(), bucket.json("snapshot", "list")["vanished"]) == (keys, [])
+    assert bucket.keys() == keys
+    assert bucket.json("snapshot", "list")["vanished"] == []
 
 
 def test_unsigned_removal_record_does_not_count_if_signers_are_trusted(bucket: Bucket) -> None:
@@ -215,7 +220,8 @@ def test_change_log_is_restored_with_its_snapshot(bucket: Bucket) -> None:
 
     result = bucket.cli("snapshot", "undelete")
 
-    assert (result.status, bucket.keys()) == (0, keys)
+    assert result.status == 0
+    assert bucket.keys() == keys
 
 
 def test_discarded_upload_is_not_a_hidden_snapshot(bucket: Bucket) -> None:
@@ -226,7 +232,8 @@ def test_discarded_upload_is_not_a_hidden_snapshot(bucket: Bucket) -> None:
 
     bucket.delete(key)
 
-    assert (bucket.hidden_ids(), bucket.json("snapshot", "undelete")["objects"]) == ([], [])
+    assert bucket.hidden_ids() == []
+    assert bucket.json("snapshot", "undelete")["objects"] == []
 
 
 def test_snapshots_are_restored_while_versioning_is_suspended(bucket: Bucket) -> None:
@@ -237,7 +244,8 @@ def test_snapshots_are_restored_while_versioning_is_suspended(bucket: Bucket) ->
 
     result = bucket.cli("snapshot", "undelete")
 
-    assert (result.status, bucket.listed_ids()) == (0, snapshot_ids)
+    assert result.status == 0
+    assert bucket.listed_ids() == snapshot_ids
 
 
 def test_undelete_fails_if_the_store_keeps_the_markers(s3_server: S3Server, tmp_path: Path) -> None:
@@ -264,7 +272,8 @@ def test_sweep_keeps_the_data_of_a_snapshot_whose_manifest_is_hidden(bucket: Buc
     with closing(archive.store):
         outcome = sweep_uploads(archive, grace=-timedelta(days=36500))
 
-    assert (outcome.removed, bucket.keys()) == ((), keys)
+    assert outcome.removed == ()
+    assert bucket.keys() == keys
 
 
 def test_versions_are_listed_across_pages(bucket: Bucket) -> None:
@@ -295,7 +304,8 @@ def test_intact_bucket_costs_at_most_one_version_listing(bucket: Bucket, is_lock
     with closing(archive.store):
         read_catalog(archive)
 
-    assert (requests.count("GetBucketVersioning"), requests.count("ListObjectVersions")) == (1, expected)
+    assert requests.count("GetBucketVersioning") == 1
+    assert requests.count("ListObjectVersions") == expected
 
 
 def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared_cluster: LocalCluster) -> None:
@@ -312,7 +322,8 @@ def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared
     bucket.delete(f"{LAYOUT.snapshots}{snapshot_id}/companions")
 
     assert bucket.hidden_ids() == [snapshot_id]
-    assert (bucket.cli("snapshot", "undelete").status, bucket.keys()) == (0, keys)
+    assert bucket.cli("snapshot", "undelete").status == 0
+    assert bucket.keys() == keys
 
 
 def test_recovery_points_to_hidden_snapshots(bucket: Bucket, fresh_cluster: Callable[..., LocalCluster]) -> None:
@@ -332,9 +343,9 @@ def test_recovery_points_to_hidden_snapshots(bucket: Bucket, fresh_cluster: Call
             assert "etcd-dr snapshot undelete" in output(nodes.cli(*command)), (hidden_prefix, command)
             assert "etcd-dr snapshot undelete" in output(nodes.cli(*command, "-o", "json")), (hidden_prefix, command)
 
-    refused = nodes.cli("restore", "--yes")
-    assert refused.status != 0
-    assert "etcd-dr snapshot undelete" in output(refused)
+    rejected = nodes.cli("restore", "--yes")
+    assert rejected.status != 0
+    assert "etcd-dr snapshot undelete" in output(rejected)
 
     assert nodes.cli("snapshot", "undelete").status == 0
     plan, _ = nodes.recover()

@@ -19,15 +19,19 @@ TAG = {"Key": "team", "Value": "platform"}
 @pytest.mark.parametrize(
     ("rule", "is_reported"),
     [
-        (None, False),
-        ({"Filter": {}}, True),
-        ({"Filter": {"Prefix": "etcd/"}}, True),
-        ({"Filter": {"Prefix": "logs/"}}, False),
-        ({"Filter": {"Prefix": ""}, "Status": "Disabled"}, False),
-        ({"Filter": {"Tag": TAG}}, True),
-        ({"Filter": {"And": {"Prefix": "etcd/", "Tags": [TAG]}}}, True),
-        ({"Filter": {"And": {"Prefix": "etcd/", "Tags": [TAG, {"Key": "temporary", "Value": "yes"}]}}}, False),
-        ({"Filter": {"And": {"Prefix": "etcd/", "ObjectSizeGreaterThan": 1024}}}, True),
+        pytest.param(None, False, id="no rule"),
+        pytest.param({"Filter": {}}, True, id="empty filter"),
+        pytest.param({"Filter": {"Prefix": "etcd/"}}, True, id="matching prefix"),
+        pytest.param({"Filter": {"Prefix": "logs/"}}, False, id="other prefix"),
+        pytest.param({"Filter": {"Prefix": ""}, "Status": "Disabled"}, False, id="disabled"),
+        pytest.param({"Filter": {"Tag": TAG}}, True, id="matching tag"),
+        pytest.param({"Filter": {"And": {"Prefix": "etcd/", "Tags": [TAG]}}}, True, id="prefix and tag"),
+        pytest.param(
+            {"Filter": {"And": {"Prefix": "etcd/", "Tags": [TAG, {"Key": "temporary", "Value": "yes"}]}}},
+            False,
+            id="one of two tags matches",
+        ),
+        pytest.param({"Filter": {"And": {"Prefix": "etcd/", "ObjectSizeGreaterThan": 1024}}}, True, id="minimum size"),
     ],
 )
 def test_expiration_is_reported_if_it_matches(

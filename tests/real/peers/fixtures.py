@@ -1,11 +1,12 @@
-"""The real peers as pytest fixtures; loaded for the whole suite, started only where a test asks for them.
+"""Fixtures for real servers and programs. They are available to all tests, and start only on request.
 
-- `etcd_binaries` decides which etcd a test meets. Without more it is the newest 3.5; a test marked `every_etcd` runs
-  once for each version at hand, and everything else here (clusters, stock tools) follows it. `make test` leaves the
-  other versions out, and CI all but the oldest and the newest.
-- What tests share exists once for each worker, and the tests of one file share a worker (Makefile). Tests that break it ask for their own (`fresh_cluster`, `fresh_s3`).
-- A shared cluster ends with its file: a new one takes a second, and one that idles costs more than that in half a minute.
-- What is not at hand skips the test and says what would bring it.
+- `etcd_binaries` selects the etcd version for clusters and tools. The default is the newest 3.5. A test marked
+  `every_etcd` runs once per installed version. `make test` uses only the default, and CI adds the oldest and newest.
+- Each worker has its own shared servers, and all tests in a file run on one worker (see the Makefile). A test that
+  damages a server starts its own with `fresh_cluster` or `fresh_s3`.
+- A shared cluster stops after its test file. Starting a cluster takes a second, which is less CPU time than an idle
+  cluster uses in half a minute.
+- If a program is missing, the test is skipped with installation instructions.
 """
 
 from __future__ import annotations
@@ -41,11 +42,11 @@ from real.peers.sshd import why_not as why_no_sshd
 from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import WeedS3
 
-_NO_ETCD = "no etcd at hand: run `make tools`, or name directories in ETCD_DR_TEST_ETCD_DIRS"
+_NO_ETCD = "etcd is not installed: run `make tools`, or list its directories in ETCD_DR_TEST_ETCD_DIRS"
 
 
 @functools.cache
-def _etcd_at_hand() -> dict[str, EtcdBinaries]:
+def _installed_etcd() -> dict[str, EtcdBinaries]:
     return {binaries.version: binaries for binaries in find_etcd_binaries(os.environ)}
 
 
@@ -57,18 +58,20 @@ def _preferred_version() -> str | None:
         return None
 
 
-def _left_out_by(version: str, *, test: str) -> list[pytest.MarkDecorator]:
-    """Return nothing for the preferred version. Beside it, CI meets the oldest with one half of the tests and the newest with
-    the other half."""
+def _marks_for_version(version: str, *, test: str) -> list[pytest.MarkDecorator]:
+    """Return the marks that select the suite in which a test runs against this etcd version.
+
+    The default version always runs. CI also runs half of the tests on the oldest version and half on the newest.
+    """
     if version == _preferred_version():
         return []
-    is_met = version == list(_etcd_at_hand())[-(zlib.crc32(test.encode()) % 2)]
-    return [pytest.mark.slow if is_met else pytest.mark.matrix]
+    runs_in_ci = version == list(_installed_etcd())[-(zlib.crc32(test.encode()) % 2)]
+    return [pytest.mark.slow if runs_in_ci else pytest.mark.matrix]
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
-        "markers", "every_etcd: runs once for each etcd version at hand, not only for the newest 3.5"
+        "markers", "every_etcd: runs once for each installed etcd version, not only for the newest 3.5"
     )
 
 
@@ -77,13 +80,13 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         return
     preferred = _preferred_version()
     versions = [] if preferred is None else [preferred]
-    every = metafunc.definition.get_closest_marker("every_etcd")
-    if every is not None:
-        before = every.kwargs.get("before", (99,))
-        versions = [version for version, binaries in _etcd_at_hand().items() if binaries.release < before]
+    marker = metafunc.definition.get_closest_marker("every_etcd")
+    if marker is not None:
+        before = marker.kwargs.get("before", (99,))
+        versions = [version for version, binaries in _installed_etcd().items() if binaries.release < before]
     params: list[Any] = [
-        pytest.param(each, id=f"etcd-{each}", marks=_left_out_by(each, test=metafunc.definition.name))
-        for each in versions
+        pytest.param(version, id=f"etcd-{version}", marks=_marks_for_version(version, test=metafunc.definition.name))
+        for version in versions
     ]
     absent = pytest.param(None, id="no-etcd", marks=pytest.mark.skip(reason=_NO_ETCD))
     metafunc.parametrize("etcd_binaries", params or [absent], indirect=True, scope="session")
@@ -91,26 +94,26 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture(scope="session")
 def etcd_binaries(request: pytest.FixtureRequest) -> EtcdBinaries:
-    """The etcd programs that this test meets; `etcd_binaries.version` and `.release` say which."""
-    return _etcd_at_hand()[request.param]
+    """The etcd programs of the version under test."""
+    return _installed_etcd()[request.param]
 
 
 @pytest.fixture(scope="session")
 def stock_tools(etcd_binaries: EtcdBinaries) -> StockTools:
-    """etcd's own etcdctl and etcdutl, of the same version as the members."""
+    """The upstream etcdctl and etcdutl, in the same version as the members."""
     return StockTools(etcd_binaries)
 
 
 @pytest.fixture(scope="session")
 def stock_program() -> Callable[[str], Path]:
-    """Find a stock program that `make tools` fetched or PATH has: `stock_program("age")`, `age-keygen`, `zstd`."""
+    """Find a third-party program in the tools directory or on PATH, for example `stock_program("age")`."""
 
     def find(name: str) -> Path:
         tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
-        found = shutil.which(name, path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
-        if found is None:
-            pytest.skip(f"no {name} at hand: run `make tools-all`, or install it")
-        return Path(found)
+        path = shutil.which(name, path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
+        if path is None:
+            pytest.skip(f"{name} is not installed: run `make tools-all`, or install it manually")
+        return Path(path)
 
     return find
 
@@ -127,9 +130,9 @@ def _cluster_of_file(request: pytest.FixtureRequest, etcd_binaries: EtcdBinaries
 
 @pytest.fixture
 def shared_cluster(_cluster_of_file: LocalCluster) -> LocalCluster:
-    """Three healthy members with mutual TLS, shared by the tests of a file: use keys of your own, and leave it as it was.
+    """Three healthy members with mutual TLS, shared by the tests in a file. Use unique keys, and undo other changes.
 
-    `MEMBERS = 1` in that file makes it one, which no election ever disturbs.
+    Set `MEMBERS = 1` in the test file to get a single member, which avoids leader elections.
     """
     _cluster_of_file.start()
     _cluster_of_file.wait_until_healthy()
@@ -138,15 +141,15 @@ def shared_cluster(_cluster_of_file: LocalCluster) -> LocalCluster:
 
 @pytest.fixture
 def fresh_cluster(etcd_binaries: EtcdBinaries) -> Iterator[Callable[..., LocalCluster]]:
-    """Make clusters of this test's own: `fresh_cluster(size=1, quota_bytes=...)`, with ClusterSettings' fields."""
+    """Start dedicated clusters with `ClusterSettings` fields, for example `fresh_cluster(size=1)`."""
     with contextlib.ExitStack() as stack:
 
-        def form(**settings: Any) -> LocalCluster:
+        def start(**settings: Any) -> LocalCluster:
             directory = stack.enter_context(_scratch_directory())
             cluster = LocalCluster(directory, binaries=etcd_binaries, settings=ClusterSettings(**settings))
             return stack.enter_context(cluster)
 
-        yield form
+        yield start
 
 
 @pytest.fixture
@@ -158,14 +161,14 @@ def load_writer() -> Iterator[Callable[..., LoadWriter]]:
 
 @pytest.fixture(scope="session")
 def s3_server() -> Iterator[WeedS3]:
-    """A real S3 server that keeps its word; tests make buckets of their own in it, see `s3_bucket`."""
+    """A shared SeaweedFS server. Each test creates its own bucket, usually with `s3_bucket`."""
     with _scratch_directory() as directory, WeedS3(directory) as server:
         yield server
 
 
 @pytest.fixture
 def fresh_s3() -> Iterator[Callable[..., WeedS3]]:
-    """Start S3 servers of this test's own, to be killed or spoken to over TLS: `fresh_s3(tls=...)`."""
+    """Start dedicated S3 servers, for tests that kill the server or need TLS: `fresh_s3(tls=...)`."""
     with contextlib.ExitStack() as stack:
 
         def start(**options: Any) -> WeedS3:
@@ -176,34 +179,40 @@ def fresh_s3() -> Iterator[Callable[..., WeedS3]]:
 
 @pytest.fixture
 def s3_bucket(s3_server: WeedS3) -> str:
-    """A new and empty bucket of this test's own in `s3_server`."""
+    """The name of a new, empty bucket in `s3_server`."""
     return s3_server.make_bucket(f"test-{uuid.uuid4().hex[:12]}")
 
 
 @pytest.fixture(scope="module")
 def minio_server(stock_program: Callable[[str], Path]) -> Iterator[MinioS3]:
-    """A real MinIO. `make tools-all` installs it if micromamba is available."""
-    with _scratch_directory() as directory, MinioS3(directory, stock_program("minio")) as server:
+    """A real MinIO. `make tools-all` installs it if micromamba is available, in which case CI requires it."""
+    try:
+        program = stock_program("minio")
+    except pytest.skip.Exception:
+        if os.environ.get("ETCD_DR_TEST_REQUIRE_TOOLS") == "1" and shutil.which("micromamba"):
+            pytest.fail("minio is required but is not installed. Run `make tools-all`.", pytrace=False)
+        raise
+    with _scratch_directory() as directory, MinioS3(directory, program) as server:
         yield server
 
 
 @pytest.fixture(scope="session")
-def lying_s3_server() -> Iterator[RcloneS3]:
-    """A real S3 server that ignores If-None-Match without saying so."""
+def rclone_server() -> Iterator[RcloneS3]:
+    """A real S3 server that silently ignores If-None-Match."""
     with _scratch_directory() as directory, RcloneS3(directory) as server:
         yield server
 
 
 @pytest.fixture
 def tcp_proxy() -> Iterator[Callable[[int], TcpProxy]]:
-    """Put a proxy with faults before a port of 127.0.0.1: `proxy = tcp_proxy(member.settings.client_port)`."""
+    """Start fault-injecting proxies for loopback ports: `proxy = tcp_proxy(member.settings.client_port)`."""
     with contextlib.ExitStack() as stack:
         yield lambda target_port: stack.enter_context(TcpProxy(target_port))
 
 
 @pytest.fixture
 def local_control_plane(fresh_cluster: Callable[..., LocalCluster]) -> Iterator[Callable[..., Plane]]:
-    """Make control planes of local processes over clusters of this test's own: `local_control_plane(size=3)`."""
+    """Start dedicated control planes of local processes: `local_control_plane(size=3)`."""
     with contextlib.ExitStack() as stack:
         yield lambda **settings: stack.enter_context(local_plane(fresh_cluster(**settings)))
 
@@ -211,9 +220,10 @@ def local_control_plane(fresh_cluster: Callable[..., LocalCluster]) -> Iterator[
 @pytest.fixture(scope="session")
 def sshd_program() -> SshdProgram:
     """A real ssh server, to be started with `real.peers.sshd.Sshd`."""
-    program, obstacle = find_sshd(os.environ), why_no_sshd(os.environ)
-    if program is None or obstacle:
-        pytest.skip(obstacle)
+    program = find_sshd(os.environ)
+    skip_reason = why_no_sshd(os.environ)
+    if program is None or skip_reason:
+        pytest.skip(skip_reason)
     return program
 
 
@@ -221,7 +231,7 @@ def sshd_program() -> SshdProgram:
 def static_pod_control_plane(
     fresh_cluster: Callable[..., LocalCluster], sshd_program: SshdProgram
 ) -> Iterator[Callable[..., Plane]]:
-    """Make control planes of static pods behind real sshd: `static_pod_control_plane(size=3)`."""
+    """Start control planes of static pods, reached through a real sshd: `static_pod_control_plane(size=3)`."""
     with contextlib.ExitStack() as stack:
         yield lambda **settings: stack.enter_context(static_pod_plane(fresh_cluster(**settings), sshd_program))
 
@@ -230,13 +240,13 @@ def static_pod_control_plane(
 def systemd_control_plane(
     fresh_cluster: Callable[..., LocalCluster], sshd_program: SshdProgram
 ) -> Iterator[Callable[..., Plane]]:
-    """Make control planes of systemd units behind real sshd: `systemd_control_plane(size=3)`."""
+    """Start control planes of systemd units, reached through a real sshd: `systemd_control_plane(size=3)`."""
     with contextlib.ExitStack() as stack:
         yield lambda **settings: stack.enter_context(systemd_plane(fresh_cluster(**settings), sshd_program))
 
 
 @contextlib.contextmanager
 def _scratch_directory() -> Iterator[Path]:
-    """Lend a directory that goes away at once: a member's files take 130 MB, and pytest keeps those of three runs."""
+    """Yield a directory that is deleted on exit. A member uses 130 MB, and pytest keeps `tmp_path` for three runs."""
     with tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True) as directory:
         yield Path(directory)

@@ -1,7 +1,7 @@
-"""rclone's `serve s3` as the S3 server that lies: it takes If-None-Match without a word and ignores it.
+"""`rclone serve s3`, an S3 server that accepts If-None-Match but ignores it.
 
-Two writers of one key both win, no checksum is stored, there is no Object Lock and there are no versions. What asks
-such a store for put-if-absent must find out by itself.
+Concurrent conditional writes to one key all succeed, so a client has to probe for this feature. The server also has no
+stored checksums, Object Lock or versioning.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What every S3 server for tests has in common: an endpoint, and clients for it."""
+"""The base class for real S3 test servers, which provides the endpoint and boto3 clients."""
 
 from __future__ import annotations
 
@@ -18,14 +18,12 @@ from real.peers.server import Server, wait_until  # noqa: F401 - the benchmarks 
 
 @dataclass(frozen=True, slots=True)
 class S3Credentials:
-    """One identity that a server knows."""
-
     access_key: str
     secret_key: str
 
 
 ADMIN = S3Credentials("admin-access", "admin-secret-0123456789")
-"""May do everything."""
+"""Has all permissions."""
 
 
 class S3Server(Server):
@@ -36,18 +34,18 @@ class S3Server(Server):
         return f"http://127.0.0.1:{self.port}"
 
     def client(self, credentials: S3Credentials = ADMIN, **options: Any) -> Any:
-        """Return a boto3 client with path-style addresses that does not retry; `options` go to it as they are.
+        """Return a boto3 client with path-style addressing and no retries. `options` are passed to boto3.
 
-        Without options it is the same one each time: boto3 takes a tenth of a second to make one.
+        Clients without options are cached, because creating one takes a tenth of a second.
         """
         if options:
             return _new_client(options.pop("endpoint_url", self.endpoint), credentials, **options)
         return _client(self.endpoint, credentials)
 
     def make_bucket(self, name: str, *, object_lock: bool = False) -> str:
-        """Create a bucket and return its name; with `object_lock` it is versioned and takes retention.
+        """Create a bucket and return its name. `object_lock` also enables versioning.
 
-        One that is there already is as good: tests that need a fixed name share their server.
+        An existing bucket is not an error, because tests that need a fixed name share the server.
         """
         options = {"ObjectLockEnabledForBucket": True} if object_lock else {}
         client = self.client()
@@ -88,5 +86,5 @@ _client = functools.cache(_new_client)
 
 
 def program_beside_python(name: str) -> Path:
-    """Return a program that a wheel put beside this interpreter, as weed and rclone are."""
+    """Return the path of a program that is installed in the virtual environment, such as weed or rclone."""
     return Path(sys.prefix) / "bin" / name

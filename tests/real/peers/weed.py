@@ -1,7 +1,7 @@
-"""SeaweedFS as the S3 server that keeps its word: conditional writes, Object Lock, versions, checksums, rights.
+"""SeaweedFS, an S3 server with conditional writes, Object Lock, versioning, checksums and access control.
 
-`weed mini` is one process that listens on loopback only, on a dozen ports of its own choosing unless each is named.
-Its telemetry is on by default and off here.
+`weed mini` is a single process with a dozen listeners. This module binds them to loopback, specifies all their ports,
+and disables the telemetry, which is enabled by default.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from real.peers.s3_server import ADMIN, S3Credentials, S3Server, program_beside_
 
 WRITER_BUCKET = "writer-only"
 WRITER = S3Credentials("writer-access", "writer-secret-0123456789")
-"""May read, write and list in `WRITER_BUCKET` and nowhere else, and not create it."""
+"""Can read, write and list only in `WRITER_BUCKET`, and cannot create that bucket."""
 
 READER = S3Credentials("reader-access", "reader-secret-0123456789")
-"""May read and list everywhere and write nowhere."""
+"""Has read-only access to all buckets."""
 
 DOCUMENTED = S3Credentials("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
-"""What our pages show in the place of a person's own; may do everything."""
+"""The example credentials from the documentation, with all permissions."""
 
 _LISTENERS = ("master", "volume", "filer", "s3", "admin")
 
@@ -45,7 +45,7 @@ class WeedS3(S3Server):
         return f"https://127.0.0.1:{self._ports['s3.https']}"
 
     def choose_ports(self) -> None:
-        # An unnamed gRPC port would be the HTTP port plus 10000, taken or not.
+        # A gRPC port defaults to the HTTP port plus 10000, even if that port is in use.
         names = [*(f"{name}.port" for name in _LISTENERS), *(f"{name}.port.grpc" for name in _LISTENERS), "s3.https"]
         self._ports = dict(zip(names, free_ports(len(names)), strict=True))
         self.port = self._ports["s3.port"]
@@ -66,38 +66,38 @@ class WeedS3(S3Server):
             "-ip=127.0.0.1",
             "-ip.bind=127.0.0.1",
             "-master.telemetry=false",
-            # Each bucket takes a volume of its own, and there are as many as fit on the free disk: with the default of
-            # a gigabyte or so, a suite that makes a bucket for each test runs out of them on a common machine.
+            # Each bucket needs its own volume, and free disk space limits the number of volumes. With the default size
+            # of about 1 GB, a suite that creates a bucket per test runs out of volumes.
             "-master.volumeSizeLimitMB=64",
             "-webdav=false",
             "-admin.ui=false",
             "-s3.port.iceberg=0",
             "-s3.port.lance=0",
-            "-s3.autoCreateBucket=false",  # as AWS: a bucket that does not exist is an error, even for an admin
+            "-s3.autoCreateBucket=false",  # as on AWS, a missing bucket is an error even for an administrator
             f"-s3.config={self._identities}",
             *ports,
         ]
 
     def kill(self) -> None:
-        """End it, and remove the sockets that it makes in /tmp beside every port, whatever it is told."""
+        """Kill the server, and remove the Unix socket that it always creates in /tmp for each port."""
         super().kill()
         for port in self._ports.values():
-            for left in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
-                left.unlink(missing_ok=True)
+            for socket in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
+                socket.unlink(missing_ok=True)
 
     def environ(self) -> Mapping[str, str]:
-        # Credentials of the developer's own must not become identities of this server.
+        # SeaweedFS would turn the developer's AWS credentials into an identity.
         return {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
 
 
 def _identities() -> list[dict[str, object]]:
-    of_bucket = [f"{action}:{WRITER_BUCKET}" for action in ("Read", "Write", "List", "Tagging")]
+    writer_actions = [f"{action}:{WRITER_BUCKET}" for action in ("Read", "Write", "List", "Tagging")]
     return [
         *(
             _identity(name, credentials, ["Admin", "Read", "Write", "List", "Tagging"])
             for name, credentials in (("admin", ADMIN), ("documented", DOCUMENTED))
         ),
-        _identity("writer", WRITER, of_bucket),
+        _identity("writer", WRITER, writer_actions),
         _identity("reader", READER, ["Read", "List"]),
     ]
 

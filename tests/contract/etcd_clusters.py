@@ -1,4 +1,4 @@
-"""A cluster for the contracts of etcd's ports, fake or real, with the few things that a test does to it."""
+"""Drivers that let the etcd contract tests control a fake or a real cluster through the same methods."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from fakes.etcd_section import etcd_section
 from real.peers.local_cluster import LocalCluster
 
 T = TypeVar("T")
-SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
-class Rig:
+class ClusterDriver:
     connector: EtcdConnector
     admins: AdminConnector
     release: tuple[int, int]
@@ -33,38 +33,41 @@ class Rig:
     def admin(self, index: int = 0) -> closing[EtcdAdmin]:
         return closing(self.admins.connect_admin(self.connector.endpoints[index]))
 
-    def ask(self, call: Callable[..., T], *given: object, besides: str = "", **named: object) -> T:
-        """Make a call as soon as etcd takes it: elections are waited out, and a refusal for the reason `besides`.
+    def call(self, method: Callable[..., T], *args: object, retry_on: str = "", **kwargs: object) -> T:
+        """Call `method` with a deadline, retrying during elections and after errors with the reason `retry_on`.
 
-        Members are changed only once they have been connected for 5 s (server.go, HealthInterval).
+        etcd rejects membership changes until the members have been connected for 5 s (server.go, HealthInterval).
         """
         for _ in range(600):
             try:
-                return call(*given, deadline=SECONDS, **named)
+                return method(*args, deadline=TIMEOUT_SECONDS, **kwargs)
             except (MemberTimeout, MemberUnreachable):
                 pass
             except EtcdError as error:
-                if error.context.get("reason") not in ("unhealthy", besides):
+                if error.context.get("reason") not in ("unhealthy", retry_on):
                     raise
             self.wait(0.1)
-        raise AssertionError("the cluster never took the call")
+        raise AssertionError("timed out waiting for the cluster to accept the request")
 
-    def until(self, look: Callable[[], T], is_settled: Callable[[T], bool]) -> T:
+    def until(self, read: Callable[[], T], condition: Callable[[T], bool]) -> T:
         for _ in range(600):
-            if is_settled(seen := look()):
-                return seen
+            if condition(value := read()):
+                return value
             self.wait(0.1)
-        raise AssertionError(f"it stays as it is: {seen}")
+        raise AssertionError(f"timed out waiting for the condition; last value: {value}")
 
 
-class FakeRig(Rig):
+class FakeClusterDriver(ClusterDriver):
     def __init__(self) -> None:
-        self.cluster, clock = FakeCluster.of_three(database=bytes(range(256)) * 1000), FakeClock()
-        self.connector, self.admins = FakeEtcdConnector(self.cluster), FakeAdminConnector(self.cluster, now=clock.now)
-        self.release, self.wait = (3, 5), clock.advance
+        clock = FakeClock()
+        self.cluster = FakeCluster.of_three(database=bytes(range(256)) * 1000)
+        self.connector = FakeEtcdConnector(self.cluster)
+        self.admins = FakeAdminConnector(self.cluster, now=clock.now)
+        self.release = (3, 5)
+        self.wait = clock.advance
 
     def write(self, revisions: int) -> int:
-        """Write so many keys, and return the revision of the last one."""
+        """Write one key per revision, and return the last revision."""
         self.cluster.write(revisions)
         self.cluster.live_keys[b"/contract/"] = max(self.cluster.live_keys.get(b"/contract/", 0), revisions)
         return self.cluster.members[0].revision
@@ -83,11 +86,13 @@ class FakeRig(Rig):
         return self.cluster.add_learner("learner").endpoint
 
 
-class RealRig(Rig):
+class RealClusterDriver(ClusterDriver):
     def __init__(self, cluster: LocalCluster) -> None:
         section = etcd_section(cluster.endpoints, cluster.client_tls, dial_timeout="1m")
         self.connector = self.admins = GrpcEtcdConnector(section, clock=SystemClock())
-        self.cluster, self.release, self.wait = cluster, cluster.binaries.release, time.sleep
+        self.cluster = cluster
+        self.release = cluster.binaries.release
+        self.wait = time.sleep
 
     def write(self, revisions: int) -> int:
         with self.cluster.gateway() as gateway:
@@ -95,7 +100,7 @@ class RealRig(Rig):
 
     def delete_one(self) -> None:
         with self.admin() as admin:
-            self.ask(admin.delete, b"/contract/0")
+            self.call(admin.delete, b"/contract/0")
 
     def stop(self, index: int) -> None:
         self.cluster.members[index].kill()
