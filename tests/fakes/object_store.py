@@ -25,6 +25,7 @@ from itertools import count
 from typing import Literal
 
 from etcd_dr.adapters.stores import is_valid_key, validate_folder, validate_key, validate_prefix
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     EtcdDrError,
     ObjectExists,
@@ -67,6 +68,11 @@ class _StoredObject:
     modified_at: datetime
     locked_until: datetime | None = None
     legal_hold: bool = False
+    locked_predecessor: _StoredObject | None = None
+    """The newest overwritten version that was locked. As in S3, an overwrite does not remove such a version."""
+
+    def is_locked(self, now: datetime) -> bool:
+        return self.legal_hold or (self.locked_until is not None and self.locked_until > now)
 
 
 class FakeObjectStore:
@@ -139,11 +145,15 @@ class FakeObjectStore:
         self.faults.on_chunk = run_once
         self.chunk_bytes = 1000
 
-    def lock(self, key: str, *, until: datetime | None = None, legal_hold: bool = False) -> None:
-        """Put retention or a legal hold on a stored object."""
+    def lock(self, key: str, *, until: datetime | None = None, legal_hold: bool | None = None) -> None:
+        """Set an object's retention or legal hold. An omitted setting is unchanged, and retention can only grow."""
         entry = self._find(key)
-        entry.locked_until = until
-        entry.legal_hold = legal_hold
+        if until is not None:
+            if entry.locked_until is not None and until < entry.locked_until:
+                raise ValueError(f"cannot shorten the retention period of {key}")
+            entry.locked_until = until
+        if legal_hold is not None:
+            entry.legal_hold = legal_hold
 
     def flip_bit(self, key: str, *, offset: int, bit: int = 0) -> None:
         """Flip one bit of a stored object."""
@@ -261,21 +271,14 @@ class FakeObjectStore:
         if key in self._undeletable:
             raise self._undeletable[key]
         with self._mutex:
-            entry = self._objects.get(key)
-            if entry is not None and (
-                entry.legal_hold or (entry.locked_until is not None and entry.locked_until > self._now())
-            ):
-                raise ObjectLocked(
-                    "the object is under a legal hold"
-                    if entry.legal_hold
-                    else f"the object is locked until {entry.locked_until}",
-                    subject=self.url(key),
-                    next_step="Wait for the retention period to expire.",
-                    context={"legal_hold": entry.legal_hold},
-                )
-            if entry is not None:
+            while (entry := self._objects.get(key)) is not None:
+                if entry.is_locked(self._now()):
+                    raise self._locked(key, entry)
                 self.deleted.append((key, entry.body))
-            self._objects.pop(key, None)
+                if entry.locked_predecessor is None:
+                    del self._objects[key]
+                else:
+                    self._objects[key] = entry.locked_predecessor
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
         self._begin("presign", key)
@@ -314,6 +317,17 @@ class FakeObjectStore:
             "connection refused", subject=self.url(key), next_step="Check that the store is running and reachable."
         )
 
+    def _locked(self, key: str, entry: _StoredObject) -> ObjectLocked:
+        if entry.legal_hold:
+            message = "the object is under a legal hold"
+            context = {"legal_hold": True}
+        else:
+            message = f"the object is locked until {entry.locked_until}"
+            context = {"locked_until": format_rfc3339_exact(entry.locked_until)}
+        return ObjectLocked(
+            message, subject=self.url(key), next_step="Wait for the retention period to expire.", context=context
+        )
+
     def _exists(self, key: str) -> ObjectExists:
         return ObjectExists(
             "the object already exists and was not overwritten",
@@ -346,7 +360,11 @@ class FakeObjectStore:
         if if_absent and key in self._objects:
             raise self._exists(key)
         self._require_capacity(key, len(body))
-        self._objects[key] = _StoredObject(body, self._now())
+        now = self._now()
+        previous = self._objects.get(key)
+        if previous is not None and not previous.is_locked(now):
+            previous = previous.locked_predecessor
+        self._objects[key] = _StoredObject(body, now, locked_predecessor=previous)
         return self._facts(key)
 
     def _place_upload(self, upload: _FakeUpload) -> StoreEntry:
