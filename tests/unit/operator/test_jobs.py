@@ -1,4 +1,4 @@
-"""Jobs go on when the clock is set back, after an error, and to their end at a stop; libraries log as we do."""
+"""The job scheduler's handling of clock changes, errors and shutdown, and the logging of libraries."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import io
 import json
 import logging
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from threading import Event
 
@@ -24,37 +24,46 @@ from fakes.until import until
 
 
 class AdjustedClock(FakeClock):
-    """Its wall clock can be set; `while_read` happens just before and just after the next reading of that."""
+    """A clock whose wall time can be shifted without affecting its monotonic time."""
 
-    error = timedelta(0)
-    while_read: Callable[[], object] | None = None
+    offset = timedelta(0)
+    suspend_seconds = 0.0
+    """The time that passes immediately before and after the next call of `now()`."""
 
     def now(self) -> datetime:
-        happen, self.while_read = self.while_read or tuple, None
-        happen()
-        seen = super().now() + self.error
-        happen()
-        return seen
+        suspend_seconds = self.suspend_seconds
+        if not suspend_seconds:
+            return super().now() + self.offset
+        self.suspend_seconds = 0.0
+        self.advance(suspend_seconds)
+        wall_time = super().now() + self.offset
+        self.advance(suspend_seconds)
+        return wall_time
 
 
 class BrokenOnce(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has no type hints
-    """Fires ever again, and fails at its second question."""
+    """A repeating trigger that raises an error at its second call."""
 
-    questions = 0
+    call_count = 0
 
     def get_next_fire_time(self, _previous: datetime | None, now: datetime) -> datetime:
-        self.questions += 1
-        if self.questions == 2:
+        self.call_count += 1
+        if self.call_count == 2:
             raise LookupError("no such time zone")
         return now + timedelta(milliseconds=20)
 
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> AdjustedClock:
-    """Lend a clock that APScheduler reads, too."""
+    """Return a clock that APScheduler also uses."""
     adjusted = AdjustedClock()
-    reading = type("Adjusted", (datetime,), {"now": staticmethod(lambda _tz: FakeClock.now(adjusted) + adjusted.error)})
-    monkeypatch.setattr(apscheduler.schedulers.base, "datetime", reading)
+
+    class AdjustedDatetime(datetime):
+        @staticmethod
+        def now(_timezone: object) -> datetime:
+            return FakeClock.now(adjusted) + adjusted.offset
+
+    monkeypatch.setattr(apscheduler.schedulers.base, "datetime", AdjustedDatetime)
     return adjusted
 
 
@@ -70,32 +79,32 @@ def scheduler(clock: AdjustedClock, events: RecordingEvents) -> Iterator[JobSche
     scheduler.stop()
 
 
-def test_what_waits_when_the_clock_is_set_back_waits_as_long_as_before(
+def test_job_keeps_its_remaining_delay_if_the_clock_is_set_back(
     scheduler: JobScheduler, clock: AdjustedClock, events: RecordingEvents
 ) -> None:
-    """A clock that was a day ahead is corrected: no round and no snapshot waits for tomorrow."""
-    came = Event()
-    scheduler.add_job(came.set, DateTrigger(MORNING + timedelta(minutes=1)), id="again")
+    """Correcting a clock that was a day ahead must not delay health checks and snapshots by a day."""
+    has_run = Event()
+    scheduler.add_job(has_run.set, DateTrigger(MORNING + timedelta(minutes=1)), id="again")
     scheduler.start()
 
-    clock.error = -timedelta(days=1)
+    clock.offset = -timedelta(days=1)
     scheduler.wakeup()
 
     until(lambda: scheduler.get_job("again").next_run_time == clock.now() + timedelta(minutes=1))
     clock.advance(60)
     scheduler.wakeup()
-    assert came.wait(60)
+    assert has_run.wait(60)
     assert [event.fields["seconds"] for event in events.of("clock.set_back")] == [86400]
 
 
-def test_neither_a_pause_between_two_readings_nor_a_far_job_misleads_it(
+def test_checks_the_clock_often_and_does_not_mistake_a_suspend_for_a_change(
     scheduler: JobScheduler, clock: AdjustedClock, events: RecordingEvents
 ) -> None:
-    """A suspended machine has lost its time on both clocks. One that is set back just after a look costs seconds."""
+    """A suspend advances both clocks. A real change must be detected within seconds, even if no job is due soon."""
     scheduler.add_job(print, StaggeredTrigger(timedelta(days=300), name="prod/health"))
     scheduler.start()
     scheduler.add_job(print, DateTrigger(MORNING + timedelta(days=1)))
-    clock.while_read = lambda: clock.advance(5000)
+    clock.suspend_seconds = 5000
 
     waits = [scheduler._process_jobs() for _ in range(3)]
 
@@ -103,8 +112,10 @@ def test_neither_a_pause_between_two_readings_nor_a_far_job_misleads_it(
     assert 0 < max(waits) < 30
 
 
-def test_error_in_the_scheduler_is_told_and_ends_no_job(scheduler: JobScheduler, events: RecordingEvents) -> None:
-    """APScheduler's thread ends with it: everything stands still, and the process looks well."""
+def test_scheduler_error_is_logged_and_does_not_stop_the_scheduler(
+    scheduler: JobScheduler, events: RecordingEvents
+) -> None:
+    """APScheduler's thread would exit, so no job would run although the process appears healthy."""
     scheduler.add_job(print, BrokenOnce(), id="broken", next_run_time=MORNING)
 
     scheduler.start()
@@ -114,27 +125,28 @@ def test_error_in_the_scheduler_is_told_and_ends_no_job(scheduler: JobScheduler,
     assert events.of("scheduler.failed")[0].fields["error"] == "unexpected LookupError: no such time zone"
 
 
-def test_stop_waits_for_a_job_that_asks_for_another_look(scheduler: JobScheduler) -> None:
-    """APScheduler's own shutdown waits for it under the lock that it needs to ask."""
-    begun, done = Event(), []
+def test_stop_waits_for_a_job_that_schedules_another_job(scheduler: JobScheduler) -> None:
+    """APScheduler's own shutdown would deadlock, because it waits while holding the lock that `add_job` needs."""
+    started = Event()
+    finished = Event()
 
-    def look() -> None:
-        begun.set()
+    def add_job_during_shutdown() -> None:
+        started.set()
         until(lambda: not scheduler.running and scheduler._executors["default"]._pool._shutdown)
         scheduler.add_job(print)
-        done.append("look")
+        finished.set()
 
-    scheduler.add_job(look, next_run_time=MORNING, trigger=DateTrigger(MORNING))
+    scheduler.add_job(add_job_during_shutdown, next_run_time=MORNING, trigger=DateTrigger(MORNING))
     scheduler.start()
-    assert begun.wait(60)
+    assert started.wait(60)
 
     scheduler.stop()
 
-    assert (done, scheduler.is_alive) == (["look"], False)
+    assert finished.is_set()
+    assert not scheduler.is_alive
 
 
-def test_warning_of_a_library_is_one_json_line() -> None:
-    """A log of JSON lines stays one, also when apscheduler skips a run."""
+def test_library_warning_is_logged_as_one_json_line() -> None:
     stream = io.StringIO()
     log = EventLog(stream, level="info", format="json", clock=FakeClock())
 
@@ -150,10 +162,11 @@ def test_warning_of_a_library_is_one_json_line() -> None:
     }
 
 
-def test_library_log_has_no_repetition_and_no_debug_lines_and_leaves_logging_as_it_was(events: RecordingEvents) -> None:
-    """Debug lines may hold credentials. A library's mistake in its own log line never becomes ours."""
+def test_drops_repeated_and_debug_messages_and_restores_the_root_logger(events: RecordingEvents) -> None:
+    """Debug messages can contain credentials. An invalid format string in a library must not raise an error."""
     root = logging.getLogger()
-    before = (root.handlers[:], root.level)
+    original_handlers = root.handlers[:]
+    original_level = root.level
 
     with library_logs_as_events(events):
         for job in ("prod/health", "prod/health", "stage/health", "prod/health"):
@@ -163,12 +176,12 @@ def test_library_log_has_no_repetition_and_no_debug_lines_and_leaves_logging_as_
         logging.getLogger("grpc").warning("%d calls", "many")
 
     skipped = [f'Execution of job "{job}/health" skipped: maximum 1' for job in ("prod", "stage")]
-    assert [told.fields["message"] for told in events.told] == [*skipped, "%d calls"]
-    assert (root.handlers, root.level) == before
+    assert [event.fields["message"] for event in events.told] == [*skipped, "%d calls"]
+    assert root.handlers == original_handlers
+    assert root.level == original_level
 
 
-def test_exception_is_told_in_one_line() -> None:
-    """Its kind, its words and where it was raised."""
+def test_exception_is_logged_as_one_event() -> None:
     events = RecordingEvents()
 
     with library_logs_as_events(events):
@@ -177,10 +190,10 @@ def test_exception_is_told_in_one_line() -> None:
         except ValueError:
             logging.getLogger("uvicorn.error").exception("job raised")
 
-    [told] = events.of("library.log")
-    assert told.level == "error"
-    assert told.fields["error"] == "ValueError: no such thing"
-    assert str(told.fields["place"]).startswith("test_exception_is_told_in_one_line:")
+    [event] = events.of("library.log")
+    assert event.level == "error"
+    assert event.fields["error"] == "ValueError: no such thing"
+    assert str(event.fields["place"]).startswith("test_exception_is_logged_as_one_event:")
 
 
 def test_python_warnings_are_logged_as_events() -> None:
@@ -191,5 +204,6 @@ def test_python_warnings_are_logged_as_events() -> None:
         warnings.warn("no time zone", UserWarning, stacklevel=1)
 
     [event] = events.of("library.log")
-    assert (event.level, event.fields["logger"]) == ("warning", "py.warnings")
+    assert event.level == "warning"
+    assert event.fields["logger"] == "py.warnings"
     assert "UserWarning: no time zone" in event.fields["message"]

@@ -1,9 +1,12 @@
-"""What changes on the board becomes messages, and nobody waits for a receiver."""
+"""Changes on the status board become notifications, and a slow receiver blocks nothing."""
 
 from __future__ import annotations
 
 import threading
 from datetime import timedelta
+from unittest.mock import Mock
+
+import pytest
 
 from builders.environment import FakeEnvironment
 from etcd_dr.domain.operator.notifications import ReceiverPreferences
@@ -18,177 +21,246 @@ from fakes.notifier import FakeNotifier
 from fakes.until import until
 
 FAILING = {"failures": 2, "last_failure": Failure("store.denied", "the key is expired", "Renew it.")}
-AT_ONCE = ReceiverPreferences(settle=timedelta(0))
+WITHOUT_DELAY = ReceiverPreferences(settle=timedelta(0))
+RUNBOOKS_URL = "https://example.com/runbooks/"
 
 
-class SenderWorld(FakeEnvironment):
-    """A board of two clusters, and a receiver; `speaks_of` are the clusters that are led here."""
+@pytest.fixture
+def board() -> StatusBoard:
+    return StatusBoard([ClusterState("prod", "main"), ClusterState("stage", "main")])
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.notifier = FakeNotifier()
-        self.speaks_of: set[str] | None = {"prod", "stage"}
-        self.board = StatusBoard([ClusterState("prod", "main"), ClusterState("stage", "main")])
-        self.metrics = OperatorMetrics(self.board, leadership=FakeLeadership(), clock=self.clock)
 
-    def sender(
-        self, notifiers: list[FakeNotifier] | None = None, wishes: ReceiverPreferences = AT_ONCE
-    ) -> NotificationSender:
-        told = [self.notifier] if notifiers is None else notifiers
-        return NotificationSender(
-            [NotificationReceiver(each, wishes, "https://example.com/runbooks/") for each in told],
-            board=self.board,
-            metrics=self.metrics,
-            context=self.context,
-            may_notify_of=lambda cluster: cluster in self.speaks_of,
+@pytest.fixture
+def metrics(env: FakeEnvironment, board: StatusBoard) -> OperatorMetrics:
+    return OperatorMetrics(board, leadership=FakeLeadership(), clock=env.clock)
+
+
+@pytest.fixture
+def notifier() -> FakeNotifier:
+    return FakeNotifier()
+
+
+@pytest.fixture
+def is_leader() -> Mock:
+    """Return the callback that decides whether the sender may send notifications for a cluster."""
+    return Mock(return_value=True)
+
+
+@pytest.fixture
+def sender(
+    env: FakeEnvironment, board: StatusBoard, metrics: OperatorMetrics, notifier: FakeNotifier, is_leader: Mock
+) -> NotificationSender:
+    receiver = NotificationReceiver(notifier, WITHOUT_DELAY, RUNBOOKS_URL)
+    return NotificationSender([receiver], board=board, metrics=metrics, context=env.context, may_notify_of=is_leader)
+
+
+@pytest.fixture
+def outbox(env: FakeEnvironment, metrics: OperatorMetrics, notifier: FakeNotifier) -> Outbox:
+    return Outbox(notifier, metrics=metrics, events=env.events, stop_timeout=60)
+
+
+def notification_counts(metrics: OperatorMetrics) -> dict[str, float | None]:
+    return {
+        result: metrics.registry.get_sample_value(
+            "etcd_dr_notifications_total", {"receiver": "oncall", "result": result}
         )
-
-    def outbox(self) -> Outbox:
-        return Outbox(self.notifier, metrics=self.metrics, events=self.events, stop_timeout=60)
-
-    def told(self, event: str) -> list[tuple[object, ...]]:
-        return [(each.level, each.fields["error_code"], each.fields["receiver"]) for each in self.events.of(event)]
-
-    @property
-    def counts(self) -> list[float | None]:
-        """Messages that were delivered, that failed, and that were dropped."""
-        labels = ({"receiver": "oncall", "result": result} for result in ("delivered", "failed", "dropped"))
-        return [self.metrics.registry.get_sample_value("etcd_dr_notifications_total", each) for each in labels]
+        for result in ("delivered", "failed", "dropped")
+    }
 
 
-def test_listener_hears_of_each_update_with_the_state_before_and_after() -> None:
-    """A change is what a listener acts on, so it is told both sides of it, and may look at the board meanwhile."""
-    board = StatusBoard([ClusterState(cluster="a", store="main"), ClusterState(cluster="b", store="main")])
-    heard: list[tuple[str, int, int, int]] = []
-    board.on_change(lambda was, now: heard.append((now.cluster, was.failures, now.failures, board.of("a").failures)))
+def test_listener_receives_the_old_and_new_state_and_can_read_the_board(board: StatusBoard) -> None:
+    changes = []
+    prod_failures = []
 
-    board.update("a", failures=1)
-    board.update("a", failures=3)
-    board.update("b", failures=2)
+    def listener(before: ClusterState, after: ClusterState) -> None:
+        changes.append((after.cluster, before.failures, after.failures))
+        prod_failures.append(board.of("prod").failures)
 
-    assert heard == [("a", 0, 1, 1), ("a", 1, 3, 3), ("b", 0, 2, 3)]
+    board.on_change(listener)
+
+    board.update("prod", failures=1)
+    board.update("prod", failures=3)
+    board.update("stage", failures=2)
+
+    assert changes == [("prod", 0, 1), ("prod", 1, 3), ("stage", 0, 2)]
+    assert prod_failures == [1, 3, 3]
 
 
-def test_change_on_the_board_becomes_a_message_and_its_end_another(world: SenderWorld) -> None:
-    sender = world.sender()
-    assert world.counts == [0, 0, 0], "Prometheus sees no increase from nothing"
+def test_notifies_when_a_problem_starts_and_when_it_is_resolved(
+    board: StatusBoard, metrics: OperatorMetrics, notifier: FakeNotifier, sender: NotificationSender
+) -> None:
+    assert set(notification_counts(metrics).values()) == {0}, "increase() would miss the first notification"
     sender.start()
 
-    world.board.update("prod", **FAILING)
-    until(lambda: world.counts == [1, 0, 0])
-    world.board.update("prod", failures=0, last_failure=None)
-    until(lambda: world.counts == [2, 0, 0])
-
+    board.update("prod", **FAILING)
+    until(lambda: notification_counts(metrics) == {"delivered": 1, "failed": 0, "dropped": 0})
+    board.update("prod", failures=0, last_failure=None)
+    until(lambda: notification_counts(metrics) == {"delivered": 2, "failed": 0, "dropped": 0})
     sender.stop()
-    first, second = world.notifier.delivered
-    told = [(item.condition.next_step, item.runbook_url) for item in first.items]
-    assert (told, second.is_firing) == ([("Renew it.", "https://example.com/runbooks/snapshots.md")], False)
+
+    firing, resolved = notifier.delivered
+    [item] = firing.items
+    assert item.condition.next_step == "Renew it."
+    assert item.runbook_url == "https://example.com/runbooks/snapshots.md"
+    assert not resolved.is_firing
 
 
-def test_only_the_leader_speaks_and_once_and_whoever_takes_over_says_it_once_more(world: SenderWorld) -> None:
-    sender, sent = world.sender(), []
-    for outbox in sender._outboxes.values():
-        outbox.put = sent.append
-    for cluster in ("prod", "stage"):
-        world.board.update(cluster, **FAILING)
+def test_only_the_leader_notifies_and_only_once_per_term(
+    env: FakeEnvironment, board: StatusBoard, is_leader: Mock, sender: NotificationSender
+) -> None:
+    sent = []
+    [outbox] = sender._outboxes.values()
+    outbox.put = sent.append
+    board.update("prod", **FAILING)
+    board.update("stage", **FAILING)
 
-    for world.speaks_of, count in (({"prod"}, 1), ({"prod"}, 1), (set(), 1), ({"prod"}, 2)):
+    def notified_clusters(*, led_clusters: set[str]) -> list[str]:
+        sent.clear()
+        is_leader.side_effect = lambda cluster: cluster in led_clusters
         sender.evaluate()
-        world.clock.advance(30)
+        env.clock.advance(30)
+        return [notification.cluster for notification in sent]
 
-        assert [notification.cluster for notification in sent] == ["prod"] * count
+    assert notified_clusters(led_clusters={"prod"}) == ["prod"]
+    assert notified_clusters(led_clusters={"prod"}) == []
+    assert notified_clusters(led_clusters=set()) == []
+    assert notified_clusters(led_clusters={"prod"}) == ["prod"]
 
 
-def test_sender_is_woken_only_by_what_matters_and_looks_again_when_it_has_settled(world: SenderWorld) -> None:
-    sender = world.sender(wishes=ReceiverPreferences(settle=timedelta(minutes=5)))
-    world.board.on_change(sender.on_change)
+def test_sender_wakes_only_for_relevant_changes_and_after_the_settle_time(
+    env: FakeEnvironment, board: StatusBoard, metrics: OperatorMetrics, notifier: FakeNotifier
+) -> None:
+    receiver = NotificationReceiver(notifier, ReceiverPreferences(settle=timedelta(minutes=5)), RUNBOOKS_URL)
+    sender = NotificationSender([receiver], board=board, metrics=metrics, context=env.context)
+    board.on_change(sender.on_change)
 
-    world.board.update("prod", health_check_started_at=1.0)
+    board.update("prod", health_check_started_at=1.0)
+
     assert not sender._loop.wake_event.is_set()
-    world.board.update("prod", **FAILING)
+
+    board.update("prod", **FAILING)
 
     assert sender._loop.wake_event.is_set()
-    assert sender.evaluate() == world.clock.now() + timedelta(minutes=5)
+    assert sender.evaluate() == env.clock.now() + timedelta(minutes=5)
 
 
-def test_who_leads_speaks_and_everybody_on_the_night_on_which_the_api_is_gone() -> None:
-    for mode, leads in (("sole", True), ("leases", True), ("leases", False), ("survival", False)):
-        held = (LeadershipStatus("prod", leads=leads), LeadershipStatus("stage", leads=False))
+@pytest.mark.parametrize(
+    ("mode", "leads", "expected"),
+    [
+        pytest.param(LeadershipMode.SOLE, True, True, id="single process"),
+        pytest.param(LeadershipMode.LEASES, True, True, id="leader"),
+        pytest.param(LeadershipMode.LEASES, False, False, id="standby"),
+        pytest.param(LeadershipMode.SURVIVAL, False, True, id="survival mode"),
+    ],
+)
+def test_replica_may_notify_as_the_leader_or_in_survival_mode(
+    mode: LeadershipMode, leads: bool, expected: bool
+) -> None:
+    statuses = (LeadershipStatus("prod", leads=leads), LeadershipStatus("stage", leads=False))
 
-        assert may_notify(FakeLeadership(LeadershipMode(mode), held=held), "prod") is (leads or mode == "survival")
+    assert may_notify(FakeLeadership(mode, held=statuses), "prod") is expected
 
 
-def test_failure_is_counted_and_told_a_bug_without_its_text_and_the_next_message_is_sent(world: SenderWorld) -> None:
-    outbox, trouble = (
-        world.outbox(),
-        NotificationFailed("it answered 503", subject="receiver oncall", next_step="Look."),
-    )
-    world.notifier.faults = [trouble, RuntimeError("https://hooks.example.com/s3cr3t")]
+def test_failed_delivery_is_logged_without_secrets_and_does_not_block_the_next(
+    env: FakeEnvironment, metrics: OperatorMetrics, notifier: FakeNotifier, outbox: Outbox
+) -> None:
+    error = NotificationFailed("HTTP 503", subject="receiver oncall", next_step="Check the receiver.")
+    notifier.faults = [error, RuntimeError("https://hooks.example.com/s3cr3t")]
 
     for _ in range(3):
         outbox.send(message())
 
-    assert (world.told("notification.failed")[0], world.counts) == (("error", trouble.code, "oncall"), [1, 2, 0])
-    assert "s3cr3t" not in str(world.events.told)
+    event = env.events.of("notification.failed")[0]
+    assert event.level == "error"
+    assert event.fields["error_code"] == error.code
+    assert event.fields["receiver"] == "oncall"
+    assert notification_counts(metrics) == {"delivered": 1, "failed": 2, "dropped": 0}
+    assert "s3cr3t" not in str(env.events.told)
 
 
-def test_bug_in_a_look_is_told_once_and_the_sender_goes_on(world: SenderWorld) -> None:
-    """A sender whose thread has ended looks like a cluster in good order."""
-    sender, world.speaks_of = world.sender(), None
+def test_unexpected_error_is_logged_once_and_does_not_stop_the_sender(
+    env: FakeEnvironment, board: StatusBoard, notifier: FakeNotifier, is_leader: Mock, sender: NotificationSender
+) -> None:
+    """If the sender's thread exited, the cluster would appear healthy."""
+    is_leader.side_effect = TypeError
     sender.start()
-    world.board.update("prod", failures=1)
-    until(lambda: world.events.of("notifications.failed"))
+    board.update("prod", failures=1)
+    until(lambda: env.events.of("notifications.failed"))
+    board.update("stage", failures=1)
 
-    world.board.update("stage", failures=1)
-    world.speaks_of = {"prod"}
-    world.board.update("prod", **FAILING)
+    is_leader.side_effect = lambda cluster: cluster == "prod"
+    board.update("prod", **FAILING)
 
-    until(lambda: world.notifier.delivered)
+    until(lambda: notifier.delivered)
     sender.stop()
-    [told] = world.events.of("notifications.failed")
-    assert "bug" in str(told.fields["next_step"])
+    [event] = env.events.of("notifications.failed")
+    assert "bug" in str(event.fields["next_step"])
 
 
-def test_receiver_that_hangs_holds_up_nobody_and_what_exceeds_a_hundred_is_dropped(world: SenderWorld) -> None:
-    """That its file is missing is told at the start, and not in the first outage."""
-    begun, released, outbox = threading.Event(), threading.Event(), world.outbox()
-    world.notifier.deliver = lambda _: (begun.set(), released.wait(60))
-    world.notifier.mistake = FileUnreadable("No such file", subject="/etc/notify/url", next_step="Put it there.")
+def test_queues_100_notifications_for_a_hanging_receiver_and_drops_the_rest(
+    env: FakeEnvironment, metrics: OperatorMetrics, notifier: FakeNotifier, outbox: Outbox
+) -> None:
+    """The missing URL file is also logged at startup, so that it is noticed before the first outage."""
+    is_hanging = threading.Event()
+    release = threading.Event()
+
+    def hang(_: object) -> None:
+        is_hanging.set()
+        release.wait(60)
+
+    notifier.deliver = hang
+    notifier.mistake = FileUnreadable("No such file", subject="/etc/notify/url", next_step="Create the file.")
     outbox.start()
     outbox.put(message())
-    assert begun.wait(60)
+    assert is_hanging.wait(60)
 
     for _ in range(105):
         outbox.put(message())
-    released.set()
+    release.set()
     outbox.stop()
 
-    assert (world.counts[2], bool(world.events.of("notification.dropped"))) == (5, True)
-    assert world.told("notification.unready") == [("error", "file.unreadable", "oncall")]
+    assert notification_counts(metrics)["dropped"] == 5
+    assert env.events.of("notification.dropped")
+    [event] = env.events.of("notification.unready")
+    assert event.level == "error"
+    assert event.fields["error_code"] == "file.unreadable"
+    assert event.fields["receiver"] == "oncall"
 
 
-def test_receivers_that_hang_hold_a_stop_up_for_two_seconds_together(world: SenderWorld) -> None:
-    """A pod has seconds to end, and some of them are for work."""
-    begun, released = threading.Semaphore(0), threading.Event()
-    hanging = [FakeNotifier(f"r{number}") for number in range(4)]
-    for each in hanging:
-        each.deliver = lambda _: (begun.release(), released.wait())
-    receivers = [NotificationReceiver(each, AT_ONCE) for each in hanging]
-    sender = NotificationSender(receivers, board=world.board, metrics=world.metrics, context=world.context)
+def test_hanging_receivers_delay_shutdown_by_two_seconds_in_total(
+    env: FakeEnvironment, board: StatusBoard, metrics: OperatorMetrics
+) -> None:
+    """The pod's grace period is short, and running jobs need part of it."""
+    hanging = threading.Semaphore(0)
+    release = threading.Event()
+
+    def hang(_: object) -> None:
+        hanging.release()
+        release.wait()
+
+    receivers = []
+    for number in range(4):
+        notifier = FakeNotifier(f"r{number}")
+        notifier.deliver = hang
+        receivers.append(NotificationReceiver(notifier, WITHOUT_DELAY))
+    sender = NotificationSender(receivers, board=board, metrics=metrics, context=env.context)
     sender.start()
-    world.board.update("prod", **FAILING)
-    assert all(begun.acquire(timeout=60) for _ in range(4))
+    board.update("prod", **FAILING)
+    assert all(hanging.acquire(timeout=60) for _ in range(4))
 
-    sender.stop()  # returns though they never do
+    sender.stop()  # returns although the deliveries still hang
 
-    released.set()
+    release.set()
     assert [outbox._stop_timeout for outbox in sender._outboxes.values()] == [0.5] * 4
 
 
-def test_without_receivers_nothing_runs(world: SenderWorld) -> None:
-    sender, before = world.sender([]), set(threading.enumerate())
+def test_starts_no_threads_without_receivers(
+    env: FakeEnvironment, board: StatusBoard, metrics: OperatorMetrics
+) -> None:
+    sender = NotificationSender([], board=board, metrics=metrics, context=env.context)
+    threads_before = set(threading.enumerate())
 
     sender.start()
 
-    assert set(threading.enumerate()) <= before
+    assert set(threading.enumerate()) <= threads_before
     sender.stop()

@@ -1,13 +1,15 @@
-"""The operator's process: what it says at its start, which pool a job waits in, its probes, its port, its stop."""
+"""The operator process: startup, job pools, probes, the HTTP port and shutdown."""
 
 from __future__ import annotations
 
 import socket
 import threading
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from threading import Event
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -26,11 +28,12 @@ from fakes.observations import healthy, silent
 from fakes.page_client import ask
 
 
-def configured(directory: Path, *, etcd: dict[str, object] | None = None, **more: object) -> Config:
-    """No job of it is ever begun, so nobody is asked at its addresses."""
-    reached = {"endpoints": ["https://127.0.0.1:1"], **(etcd or {})}
+def operator_config(directory: Path, *, etcd: dict[str, object] | None = None, **cluster_fields: object) -> Config:
+    """Return a configuration for one cluster. The tests run no job that would connect to its addresses."""
+    etcd = {"endpoints": ["https://127.0.0.1:1"], **(etcd or {})}
+    cluster = {"name": "prod", "store": "main", "etcd": etcd, "schedule": {"cron": "@hourly"}, **cluster_fields}
     document = {
-        "clusters": [{"name": "prod", "store": "main", "etcd": reached, "schedule": {"cron": "@hourly"}, **more}],
+        "clusters": [cluster],
         "stores": [{"name": "main", "directory": {"path": str(directory)}}],
         "encryption": {"enabled": False},
         "operator": {"listen": "127.0.0.1:0"},
@@ -40,136 +43,165 @@ def configured(directory: Path, *, etcd: dict[str, object] | None = None, **more
 
 @pytest.fixture
 def process(tmp_path: Path) -> Iterator[OperatorProcess]:
-    with OperatorProcess(configured(tmp_path), fake_context(), open_page=StatusPage) as process:
+    with OperatorProcess(operator_config(tmp_path), fake_context(), open_page=StatusPage) as process:
         yield process
 
 
-def pools(process: OperatorProcess) -> dict[str, str]:
+def pools_by_job(process: OperatorProcess) -> dict[str, str]:
     return {job.id: job.executor for job in process._scheduler.get_jobs()}
 
 
-def test_unchecked_members_are_told_at_the_start_and_nodes_are_read_in_a_pool_of_their_own(tmp_path: Path) -> None:
-    """Whoever reads the log did not write the configuration. A node that hangs holds up no snapshot and no round."""
-    nodes, events = {"platform": "static-pod", "nodes": [{"name": "m1", "address": "127.0.0.1"}]}, RecordingEvents()
-    config = configured(tmp_path, etcd={"insecure_skip_tls_verify": True}, control_plane=nodes)
+def test_warns_about_disabled_tls_verification_and_reads_nodes_in_a_separate_pool(tmp_path: Path) -> None:
+    """Readers of the log may not know the configuration. A hanging node must not delay snapshots or health checks."""
+    nodes = {"platform": "static-pod", "nodes": [{"name": "m1", "address": "127.0.0.1"}]}
+    events = RecordingEvents()
+    config = operator_config(tmp_path, etcd={"insecure_skip_tls_verify": True}, control_plane=nodes)
 
     with OperatorProcess(config, fake_context(events=events), open_page=StatusPage) as process:
         process._add_jobs(process.controllers["prod"], config.clusters[0])
 
-        assert pools(process)["prod/nodes"] == "nodes"
-    assert [(each.level, each.fields) for each in events.of("members.unchecked")] == [("warning", {"cluster": "prod"})]
+        assert pools_by_job(process)["prod/nodes"] == "nodes"
+    [event] = events.of("members.unchecked")
+    assert event.level == "warning"
+    assert event.fields == {"cluster": "prod"}
 
 
-def test_without_a_way_to_the_nodes_there_is_no_such_job(process: OperatorProcess, tmp_path: Path) -> None:
-    process._add_jobs(process.controllers["prod"], configured(tmp_path).clusters[0])
+def test_does_not_schedule_the_node_job_without_node_access(process: OperatorProcess, tmp_path: Path) -> None:
+    process._add_jobs(process.controllers["prod"], operator_config(tmp_path).clusters[0])
 
-    assert "prod/nodes" not in pools(process)
-
-
-def test_cluster_of_which_no_member_answers_waits_in_a_pool_of_its_own(process: OperatorProcess) -> None:
-    """Fifty clusters share two snapshot workers; eight that hang would hold them for most of a minute."""
-    looks = []
-    process.controllers["prod"].check_schedule = lambda: looks.append(pools(process))
-
-    for members in (("m1", "m2"), ("m1", "m2", "m3")):
-        process.board.update("prod", report=health_report(silent(healthy(), *members), cluster="prod"))
-        process._dispatch_check("prod")
-
-    assert (looks, pools(process)) == ([{}], {"prod/silent": "silent"})
+    assert "prod/nodes" not in pools_by_job(process)
 
 
-def test_what_waits_in_a_queue_is_not_begun_after_a_stop(process: OperatorProcess) -> None:
-    """A pool that is shut down would still do all of it, for longer than the grace."""
-    done: list[str] = []
-    process._add_job(lambda: done.append("before"), None, job="one", pool="reading")
+def test_unreachable_cluster_is_checked_in_a_separate_pool(process: OperatorProcess) -> None:
+    """Fifty clusters share two snapshot workers, and eight hanging clusters would block them for almost a minute."""
+    check_schedule = Mock(return_value=None)
+    process.controllers["prod"].check_schedule = check_schedule
+
+    process.board.update("prod", report=health_report(silent(healthy(), "m1", "m2"), cluster="prod"))
+    process._dispatch_check("prod")
+
+    assert check_schedule.call_count == 1
+    assert pools_by_job(process) == {}
+
+    process.board.update("prod", report=health_report(silent(healthy(), "m1", "m2", "m3"), cluster="prod"))
+    process._dispatch_check("prod")
+
+    assert check_schedule.call_count == 1
+    assert pools_by_job(process) == {"prod/silent": "silent"}
+
+
+def test_queued_job_does_not_start_after_sigterm(process: OperatorProcess) -> None:
+    """A pool runs its entire queue at shutdown, which would exceed the grace period."""
+    runs: list[str] = []
+    process._add_job(lambda: runs.append("run"), None, job="one", pool="reading")
     [job] = process._scheduler.get_jobs()
     job.func()
 
     process._context.cancellation.cancel("SIGTERM")
     job.func()
 
-    assert done == ["before"]
+    assert runs == ["run"]
 
 
-def test_look_that_a_look_asks_for_is_made_and_without_its_scheduler_it_is_not_healthy(
+def test_runs_an_immediate_follow_up_check_and_is_unhealthy_without_a_scheduler(
     process: OperatorProcess,
 ) -> None:
-    """APScheduler would drop the look: the job of that name is not over yet."""
-    was_made, wishes = Event(), [process._context.clock.now()]
-    process.controllers["prod"].check_schedule = lambda: wishes.pop() if wishes else was_made.set()
+    """APScheduler would drop the follow-up check, because a job with the same ID is still running."""
+    follow_up_has_run = Event()
+    follow_up_times = [process._context.clock.now()]
+
+    def check_schedule() -> datetime | None:
+        if follow_up_times:
+            return follow_up_times.pop()
+        follow_up_has_run.set()
+        return None
+
+    process.controllers["prod"].check_schedule = check_schedule
     process._scheduler.start()
 
     process._schedule_check("prod", process._context.clock.now())
 
-    assert was_made.wait(60)
+    assert follow_up_has_run.wait(60)
     assert process.healthz().ok
     process._scheduler.stop()
     assert not process.healthz().ok
 
 
 def test_pod_that_cannot_read_its_certificates_does_not_become_ready(process: OperatorProcess) -> None:
-    """Kubernetes would end the pod before it, which can; once they are there it is ready, and stays so."""
+    """A rollout would otherwise replace a working pod. After the pod has become ready, it stays ready."""
     unreadable = Failure("config", "the CA file cannot be read: No such file or directory", "Check: ls -lL ca.crt")
-    barred = health_report(silent(healthy(), "m1", "m2", "m3", failure=unreadable), cluster="prod")
+    misconfigured = health_report(silent(healthy(), "m1", "m2", "m3", failure=unreadable), cluster="prod")
     down = health_report(silent(healthy(), "m1", "m2", "m3"), cluster="prod")
     process.controllers["prod"].store_check.run()
     process._scheduler.start()
 
-    answers = []
-    for report in (None, barred, down, barred):
+    is_ready = []
+    for report in (None, misconfigured, down, misconfigured):
         process.board.update("prod", report=report, store_read_attempted=True)
-        answers.append(process.readyz().ok)
+        is_ready.append(process.readyz().ok)
     process._scheduler.stop()
 
-    assert answers == [False, False, True, True]
+    assert is_ready == [False, False, True, True]
 
 
-def test_error_at_a_stop_leaves_no_job_running_and_is_no_clean_end(
+def test_error_during_shutdown_stops_the_scheduler_and_is_reported_as_unclean(
     process: OperatorProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Leases are let go of after a clean end only: another replica would begin beside work that goes on."""
+    """Leases are released only after a clean shutdown, so that another replica cannot overlap with a running job."""
     monkeypatch.setattr(threading, "excepthook", lambda _: None)
-    process._requests = [SimpleNamespace(stop=lambda: 1 // 0)]
+    process._requests = [SimpleNamespace(stop=Mock(side_effect=ZeroDivisionError))]
     process._scheduler.start()
 
-    assert (process.stop(), process._scheduler.is_alive) == (False, False)
+    is_clean = process.stop()
+
+    assert is_clean is False
+    assert not process._scheduler.is_alive
 
 
-def test_port_has_metrics_and_probes_with_their_reasons_and_nothing_else() -> None:
+def test_http_port_serves_only_metrics_and_probes() -> None:
     registry = CollectorRegistry()
     Gauge("etcd_dr_example", "An example", registry=registry).set(3)
-    well, unready = (
-        HttpProbeResponse(True, ("scheduler: running",)),
-        HttpProbeResponse(False, ("prod: not checked yet",)),
-    )
-    server = HttpServer(
-        build_app(registry=registry, healthz=lambda: well, readyz=lambda: unready, storez=lambda: well), "127.0.0.1:0"
-    )
+    passing = HttpProbeResponse(True, ("scheduler: running",))
+    failing = HttpProbeResponse(False, ("prod: not checked yet",))
+    app = build_app(registry=registry, healthz=lambda: passing, readyz=lambda: failing, storez=lambda: passing)
+    server = HttpServer(app, "127.0.0.1:0")
     server.start()
 
-    answers = [ask(server.port, path) for path in ("/metrics", "/healthz", "/readyz", "/")]
-
+    metrics = ask(server.port, "/metrics")
+    healthz = ask(server.port, "/healthz")
+    readyz = ask(server.port, "/readyz")
+    root = ask(server.port, "/")
     server.stop()
-    server.stop()  # shutdown code runs on more than one path
-    assert [each.status for each in answers] == [200, 200, 503, 404]
-    assert "etcd_dr_example 3.0" in answers[0].body
-    assert [each.body for each in answers[1:3]] == ["scheduler: running\n", "prod: not checked yet\n"]
+    server.stop()  # several shutdown paths call this
+
+    assert metrics.status == 200
+    assert "etcd_dr_example 3.0" in metrics.body
+    assert healthz.status == 200
+    assert healthz.body == "scheduler: running\n"
+    assert readyz.status == 503
+    assert readyz.body == "prod: not checked yet\n"
+    assert root.status == 404
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
 @pytest.mark.parametrize(
-    ("listen", "answers"), [("[::]:0", ("127.0.0.1", "::1")), ("0.0.0.0:0", ("127.0.0.1",)), ("[::1]:0", ("::1",))]
+    ("listen", "hosts"),
+    [
+        pytest.param("[::]:0", ("127.0.0.1", "::1"), id="dual stack"),
+        pytest.param("0.0.0.0:0", ("127.0.0.1",), id="IPv4"),
+        pytest.param("[::1]:0", ("::1",), id="IPv6"),
+    ],
 )
-def test_one_address_is_there_for_both_families(listen: str, answers: tuple[str, ...]) -> None:
-    """The pods of a cluster have either, or both, and one setting fits all."""
+def test_listens_on_ipv4_ipv6_or_both(listen: str, hosts: tuple[str, ...]) -> None:
+    """Pods can have either address family or both, and one setting must work for all of them."""
     with bind(listen) as listener:
         port = listener.getsockname()[1]
 
-        for host in answers:
+        for host in hosts:
             socket.create_connection((host, port), timeout=10).close()
 
 
-def test_without_ipv6_the_same_address_is_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wildcard_address_falls_back_to_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: False)
 
     with bind("[::]:0") as listener:
@@ -177,17 +209,19 @@ def test_without_ipv6_the_same_address_is_ipv4(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("listen", ["127.0.0.1:nonsense", "127.0.0.1:70000", "256.0.0.1:80"])
-def test_an_address_that_cannot_be_used_is_a_configuration_error(listen: str) -> None:
-    """The operator ends at once with the address in its error."""
+def test_invalid_listen_address_is_a_configuration_error(listen: str) -> None:
     with pytest.raises(ConfigError) as caught:
         bind(listen)
 
     assert listen in str(caught.value)
 
 
-def test_taken_port_is_said() -> None:
-    with bind("127.0.0.1:0") as taken, pytest.raises(ConfigError, match="in use") as caught:
-        bind(f"127.0.0.1:{(port := taken.getsockname()[1])}", setting="page.listen")
+def test_reports_a_port_that_is_in_use() -> None:
+    with bind("127.0.0.1:0") as listener:
+        port = listener.getsockname()[1]
+
+        with pytest.raises(ConfigError, match="in use") as caught:
+            bind(f"127.0.0.1:{port}", setting="page.listen")
 
     assert f"ss -ltnp 'sport = :{port}'" in caught.value.next_step
     assert "page.listen" in caught.value.next_step
@@ -201,7 +235,7 @@ def test_jobs_do_not_look_up_the_local_time_zone(process: OperatorProcess, monke
     process._resume_after_repair("prod")
     process._dispatch_check("prod")
 
-    assert pools(process).keys() == {"prod/again", "prod/catalogue-again", "prod/silent"}
+    assert pools_by_job(process).keys() == {"prod/again", "prod/catalogue-again", "prod/silent"}
 
 
 def test_one_misconfigured_store_keeps_a_pod_with_several_clusters_unready(tmp_path: Path) -> None:
@@ -221,10 +255,12 @@ def test_one_misconfigured_store_keeps_a_pod_with_several_clusters_unready(tmp_p
         for cluster in ("prod", "stage"):
             process.board.update(cluster, report=health_report(healthy(), cluster=cluster), store_read_attempted=True)
         process._scheduler.start()
-        stores, readiness = process.storez(), process.readyz()
+        stores = process.storez()
+        readiness = process.readyz()
         process._scheduler.stop()
 
-    assert (stores.ok, readiness.ok) == (False, False)
+    assert not stores.ok
+    assert not readiness.ok
     assert stores.lines[0] == "prod: store main is ready for snapshots"
     assert stores.lines[1] in readiness.lines
     assert "the store directory does not exist" in stores.lines[1]
@@ -236,4 +272,5 @@ def test_directory_in_which_snapshots_cannot_be_created_is_not_usable(process: O
     (tmp_path / "v1" / "prod" / "snapshots").touch()
     check = process.controllers["prod"].store_check
 
-    assert (check.run().code, check.is_usable) == ("store.misconfigured", False)
+    assert check.run().code == "store.misconfigured"
+    assert not check.is_usable
