@@ -1,8 +1,8 @@
-"""The operator's controller of one cluster over the fakes of FakeEnvironment, with time in the test's hands."""
+"""The operator's controller for one cluster, running on fakes. Jobs run only when a test calls them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -15,7 +15,6 @@ from etcd_dr.config.cluster import DrillSection, ObjectivesSection, RetentionSec
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationOrigin
-from etcd_dr.errors import StoreFull
 from etcd_dr.operator.controller import ClusterController, initial_cluster_state
 from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.operator.metrics import OperatorMetrics
@@ -26,6 +25,7 @@ from etcd_dr.ports.operator import Leadership
 from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.count_keys import KeyCounter
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
+from etcd_dr.workflows.maintenance.defragment import MaintenancePorts
 from fakes.clock import UnhurriedClock
 from fakes.codec import FakeDecoder
 from fakes.restorer import FakeRestorer
@@ -40,57 +40,67 @@ def prod_target(**settings: Any) -> Target:
 
 
 def cluster_scope(
-    world: FakeEnvironment,
+    env: FakeEnvironment,
     target: Target,
     *,
     context: Context,
     leadership: Leadership,
     tools: Callable[[Cancellation], GivenToolset],
-    **more: Any,
+    **scope_fields: Any,
 ) -> ClusterScope:
-    """Return what a process that has just started works with; `more` are further fields of the scope."""
-    board = StatusBoard([initial_cluster_state(target, now=world.clock.now(), reading_interval=timedelta(minutes=5))])
-    observer = ClusterObserver(world.connector, None, clock=UnhurriedClock(world.clock))
+    """Return the scope of a newly started operator process."""
+    board = StatusBoard([initial_cluster_state(target, now=env.clock.now(), reading_interval=timedelta(minutes=5))])
+    observer = ClusterObserver(env.connector, None, clock=UnhurriedClock(env.clock))
     return ClusterScope(
         target=target,
-        archive=world.archive.with_context(context),
+        archive=env.archive.with_context(context),
         watch=HealthMonitor(cluster="prod", observer=observer, events=context.events),
         context=context,
         board=board,
-        metrics=OperatorMetrics(board, leadership=leadership, clock=world.clock),
+        metrics=OperatorMetrics(board, leadership=leadership, clock=env.clock),
         leadership=leadership,
         tools=tools,
-        **more,
+        **scope_fields,
     )
 
 
-def scrape(scope: ClusterScope, series: Iterable[str]) -> dict[str, float | None]:
-    """Return the values of series such as `snapshot_total result=success`: no `etcd_dr_`, no cluster, no store."""
-    shown = {
-        frozenset([sample.name.removeprefix("etcd_dr_"), *(f"{k}={v}" for k, v in sample.labels.items())])
-        - {"cluster=prod", "store=main"}: sample.value
-        for family in scope.metrics.registry.collect()
-        for sample in family.samples
-    }
-    return {each: shown.get(frozenset(each.split())) for each in series}
+def read_metric(scope: ClusterScope, name: str, **labels: str) -> float | None:
+    """Return the value of a time series, or None if the series does not exist.
+
+    The labels `cluster="prod"` and `store="main"` can be omitted. All other labels are required.
+    """
+    allowed_labels = {"cluster": "prod", "store": "main", **labels}
+    families = list(scope.metrics.registry.collect())  # runs every collector, as a real scrape does
+    for family in families:
+        for sample in family.samples:
+            if sample.name == name and labels.items() <= sample.labels.items() <= allowed_labels.items():
+                return sample.value
+    return None
 
 
 class OperatorHarness(FakeEnvironment):
-    """`controller` works as `target` says; `looks` are the moments at which it wanted to look again."""
+    """The controller of the cluster `prod`, which has an hourly schedule. The clock starts at 03:00.
 
-    upkeep_ports: Any = None
+    `retention` contains fields of `RetentionSection`. Changes to `leadership` and `defragmentation_ports` take effect
+    at the next `restart()`.
+    """
 
     def __init__(self, directory: Path, *, keys: int = 200, **retention: Any) -> None:
         super().__init__(directory, keys=keys)
-        self.looks: list[datetime] = []
         self.target = prod_target(
             drill=DrillSection(max_age=timedelta(days=8)), retention=RetentionSection(**retention)
         )
         self.leadership: Leadership = SoleLeadership(["prod"], self.cancellation)
+        self.defragmentation_ports: Callable[..., MaintenancePorts] | None = None
+        self.restorer = FakeRestorer()
+        self.drill_host = FakeMemberHost()
+        self.drill_directory: Path | None = None
+        self.requested_checks: list[datetime] = []
+        """The times for which the controller has requested another schedule check."""
         self.restart()
 
     def restart(self) -> None:
-        """Forget everything that a new process would not know."""
+        """Discard the operator's in-memory state, as a process restart does."""
         self.scope = cluster_scope(
             self,
             self.target,
@@ -99,22 +109,42 @@ class OperatorHarness(FakeEnvironment):
             tools=self.tools,
             verified_fraction=0.5,
             counter=KeyCounter(self.connector, clock=self.clock, ignored=("/registry/events/",)),
-            defragmentation_ports=self.upkeep_ports,
+            defragmentation_ports=self.defragmentation_ports,
         )
-        self.board, self.metrics = self.scope.board, self.scope.metrics
+        self.board = self.scope.board
+        self.metrics = self.scope.metrics
         self.controller = ClusterController(self.scope)
 
     def configure(self, **sections: Any) -> None:
-        """Change the configuration, and start the operator with it."""
+        """Replace fields of the `Target`, and restart the operator."""
         self.target = replace(self.target, **sections)
         self.restart()
 
-    def look_at_schedule(self, times: int = 1, *, then_seconds: float = 0) -> None:
-        """Look at the schedule, note when the next look is to come, and let time pass; so many times."""
+    def enable_drills(self) -> None:
+        """Schedule a drill every Sunday with an RTO of ten minutes, and restart the operator."""
+        self.drill_directory = self.directory / "drills"
+        self.drill_directory.mkdir()
+        drill = DrillSection(cron="23 4 * * 0", max_age=timedelta(days=8), sample_keys=20)
+        self.configure(drill=drill, objectives=ObjectivesSection(rto=timedelta(minutes=10)))
+
+    def check_schedule(self, *, times: int = 1, then_advance_seconds: float = 0) -> None:
+        """Run the schedule check, which takes a snapshot if one is due. The clock advances after each check."""
         for _ in range(times):
-            again_at = self.controller.check_schedule()
-            self.looks += [again_at] if again_at is not None else []
-            self.clock.advance(then_seconds)
+            next_check_at = self.controller.check_schedule()
+            if next_check_at is not None:
+                self.requested_checks.append(next_check_at)
+            self.clock.advance(then_advance_seconds)
+
+    def run_next_slot(self) -> None:
+        """Advance the clock by an hour, and take the snapshot that is then due."""
+        self.clock.advance(3600)
+        self.check_schedule()
+
+    def check_for_mass_deletion(self, *, after_minutes: float = 1) -> None:
+        """Advance the clock, count the keys and run a health check."""
+        self.clock.advance(60 * after_minutes)
+        self.controller.check_key_count()
+        self.controller.check_health()
 
     def stop_etcd(self) -> None:
         for member in self.cluster.members:
@@ -124,48 +154,30 @@ class OperatorHarness(FakeEnvironment):
         for member in self.cluster.members:
             member.start()
 
-    def fill_store(self, name: str = "") -> None:
-        """Leave no room for the next object of this name; without a name, for the next one of any."""
-        if name:
-            self.store.fail_key(name, StoreFull("no room"))
-        else:
-            self.store.fail("put", StoreFull("no room"))
-
-    def value(self, name: str, **labels: str) -> float | None:
-        """Return one sample as a scrape would show it."""
-        return self.metrics.registry.get_sample_value(name, labels)
-
-    def metric(self, series: str) -> float | None:
-        """Return one sample, named as for `scrape`."""
-        return scrape(self.scope, [series])[series]
-
-    def tools(self, stop: Cancellation) -> GivenToolset:
-        """Return what a run works with that `stop` ends."""
-        return replace(self.ports, context=self.context.with_cancellation(stop))
-
-
-class DrillingWorld(OperatorHarness):
-    """A controller that drills every Sunday; `rooms` is where."""
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, keys=100)
-        self.rooms = directory / "rooms"
-        self.rooms.mkdir()
-        self.restorer, self.host = FakeRestorer(), FakeMemberHost()
-        drill = DrillSection(cron="23 4 * * 0", max_age=timedelta(days=8), sample_keys=20)
-        self.configure(drill=drill, objectives=ObjectivesSection(rto=timedelta(minutes=10)))
-
-    def tools(self, stop: Cancellation) -> GivenToolset:
-        rooms = LocalScratchDirectories(self.rooms)
-        return replace(
-            super().tools(stop), files=AtomicFileSink(), directories=rooms, restorer=self.restorer, host=self.host
-        )
-
-    def lose_identity(self) -> None:
+    def remove_identity(self) -> None:
+        """Remove the private key, so that the operator cannot decrypt stored snapshots."""
         self.decoder = FakeDecoder()
 
-    @property
-    def drilled(self) -> list[VerificationOrigin]:
-        """From what each drilled snapshot of the store was drilled."""
-        proofs = [s.newest_verifications.get(VerificationLevel.RESTORABLE) for s in self.catalog.snapshots]
-        return [proof.made_from for proof in proofs if proof is not None]
+    def metric(self, name: str, **labels: str) -> float | None:
+        """Return the value of a time series. See `read_metric`."""
+        return read_metric(self.scope, name, **labels)
+
+    def drill_origins(self) -> list[VerificationOrigin]:
+        """Return the origin of the newest drill of each snapshot that has been drilled."""
+        drills = [
+            snapshot.newest_verifications.get(VerificationLevel.RESTORABLE) for snapshot in self.catalog.snapshots
+        ]
+        return [drill.made_from for drill in drills if drill is not None]
+
+    def tools(self, cancellation: Cancellation) -> GivenToolset:
+        """Return the dependencies for one run of a job."""
+        tools = replace(self.ports, context=self.context.with_cancellation(cancellation))
+        if self.drill_directory is None:
+            return tools
+        return replace(
+            tools,
+            files=AtomicFileSink(),
+            directories=LocalScratchDirectories(self.drill_directory),
+            restorer=self.restorer,
+            host=self.drill_host,
+        )

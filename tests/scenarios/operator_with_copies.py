@@ -111,10 +111,8 @@ class OperatorWithCopies:
         self.scope.on_segment_saved(segment)
         return replace(segment, name=SegmentName.parse(str(segment.name)))
 
-    def metric(self, name: str, store: str, **labels: str) -> float | None:
-        return self.scope.metrics.registry.get_sample_value(
-            f"etcd_dr_{name}", {"cluster": "prod", "store": store, **labels}
-        )
+    def metric(self, name: str, *, store: str, **labels: str) -> float | None:
+        return self.scope.metrics.registry.get_sample_value(name, {"cluster": "prod", "store": store, **labels})
 
     def store_findings(self) -> set[tuple[str, str]]:
         """Run a health check, and return the code and the store of each finding about copies."""

@@ -1,4 +1,4 @@
-"""The index of a catalogue saves requests, and never changes an answer."""
+"""The catalog index saves store requests, and never changes the contents of the catalog."""
 
 from __future__ import annotations
 
@@ -6,16 +6,15 @@ import hashlib
 import json
 import os
 import zlib
-from collections.abc import Callable
 from datetime import timedelta, timezone
 from pathlib import Path
 
 import pytest
 
 from builders.command_line import CommandLine
+from builders.environment import FakeEnvironment
 from builders.operator import OperatorHarness
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.index import IndexBlock, IndexedRecords, IndexEntry
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -28,101 +27,200 @@ from etcd_dr.workflows.snapshots.sign import SigningCandidate, attest_snapshot
 from fakes.catalog import snapshot, with_proof
 from fakes.signers import Person, signatures_of
 
-
-class Indexed(OperatorHarness):
-    """Alice signs, and trusts herself and Bob."""
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, keys=5)
-        self.alice, self.bob, self.eve = (Person(directory, name) for name in ("alice", "bob", "eve"))
-        self.become(self.alice, self.alice, self.bob)
-        self.old: list[Snapshot] = []
-
-    def become(self, signing: Person | None, *trusting: Person) -> None:
-        self.store.signatures = signatures_of(self.directory, signing=signing, trusting=trusting)
-
-    def commit(self, count: int = 30) -> None:
-        for _ in range(count):
-            self.clock.advance(3600)
-            made = snapshot(self.clock.now(), plain=b"x" * 10)
-            self.store.plant(self.layout.data(made.id), b"x" * 10)
-            self.old.append(commit_snapshot(self.archive, made.manifest, made.verifications))
-
-    def manifest(self, number: int) -> str:
-        return self.layout.manifest(self.old[number].id)
-
-    def read(self) -> tuple[Catalog, int]:
-        """Return the catalogue, which must be that of the records alone, and how many manifests were read for it."""
-        self.store.calls.clear()
-        found = self.catalog
-        read = sum(key.endswith("/manifest.json") for operation, key in self.store.calls if operation == "get")
-        index = self.store.body(self.layout.index) if self.layout.index in self.store.keys else b""
-        self.store.plant(self.layout.index, b"")
-        assert found == self.catalog
-        self.store.plant(self.layout.index, index)
-        return found, read
-
-    def change_head(self, **changes: object) -> None:
-        head, _, body = self.store.body(self.layout.index).partition(b"\n")
-        said = {name: value for name, value in (json.loads(head) | changes).items() if name != "signature"}
-        signed = self.store.signatures.sign(json.dumps(said).encode(), record_path="prod/index")
-        self.store.plant(self.layout.index, signed + b"\n" + body)
+ALWAYS_READ = 8
+"""The number of newest manifests that are read from the store even if the index is up to date."""
 
 
-def fail_a_proof(world: Indexed) -> None:
-    failed = with_proof(
-        world.old[3], VerificationLevel.STORED, VerificationResult.FAILED, at=world.clock.now()
-    ).verifications[-1:]
-    record_verifications(world.archive, world.old[3].id, failed)
+@pytest.fixture
+def alice(tmp_path: Path) -> Person:
+    return Person(tmp_path, "alice")
 
 
-def sign_as_eve(world: Indexed) -> None:
-    world.become(world.eve)
-    world.change_head()
-    world.become(world.alice, world.alice)
+@pytest.fixture
+def bob(tmp_path: Path) -> Person:
+    return Person(tmp_path, "bob")
+
+
+@pytest.fixture
+def eve(tmp_path: Path) -> Person:
+    return Person(tmp_path, "eve")
+
+
+@pytest.fixture
+def env(tmp_path: Path, alice: Person, bob: Person) -> FakeEnvironment:
+    env = FakeEnvironment(tmp_path, keys=5)
+    use_keys(env, signer=alice, trusted=[alice, bob])
+    return env
+
+
+@pytest.fixture
+def indexed(env: FakeEnvironment) -> list[Snapshot]:
+    """Store 30 snapshots and their index, all signed by Alice."""
+    snapshots = commit_snapshots(env, 30)
+    update_index(env.archive)
+    return snapshots
+
+
+def use_keys(env: FakeEnvironment, *, signer: Person | None, trusted: list[Person]) -> None:
+    """Set the signing key and the trusted signers. If `trusted` is empty, every record is accepted."""
+    env.store.signatures = signatures_of(env.directory, signing=signer, trusting=trusted)
+
+
+def commit_snapshots(env: FakeEnvironment, count: int) -> list[Snapshot]:
+    committed = []
+    for _ in range(count):
+        env.clock.advance(3600)
+        new = snapshot(env.clock.now(), plain=b"x" * 10)
+        env.store.plant(env.layout.data(new.id), b"x" * 10)
+        committed.append(commit_snapshot(env.archive, new.manifest, new.verifications))
+    return committed
+
+
+def assert_catalog_matches_records(env: FakeEnvironment, *, manifests_read: int | None = None) -> None:
+    """Check that the catalog is the same with and without the index, and how many manifests are read with it."""
+    env.store.calls.clear()
+    with_index = env.catalog
+    if manifests_read is not None:
+        keys_read = [key for operation, key in env.store.calls if operation == "get"]
+        assert sum(key.endswith("/manifest.json") for key in keys_read) == manifests_read
+    index = env.store.body(env.layout.index) if env.layout.index in env.store.keys else b""
+    env.store.plant(env.layout.index, b"")
+    assert with_index == env.catalog
+    env.store.plant(env.layout.index, index)
+
+
+def rewrite_index_header(env: FakeEnvironment, **changes: object) -> None:
+    """Change fields of the index header, and sign it with the current signing key."""
+    header, _, body = env.store.body(env.layout.index).partition(b"\n")
+    fields = {name: value for name, value in (json.loads(header) | changes).items() if name != "signature"}
+    signed = env.store.signatures.sign(json.dumps(fields).encode(), record_path="prod/index")
+    env.store.plant(env.layout.index, signed + b"\n" + body)
+
+
+def record_failed_verification(env: FakeEnvironment, target: Snapshot) -> None:
+    failed = with_proof(target, VerificationLevel.STORED, VerificationResult.FAILED, at=env.clock.now())
+    record_verifications(env.archive, target.id, failed.verifications[-1:])
+
+
+def manifest_sha256(env: FakeEnvironment, target: Snapshot) -> str:
+    return hashlib.sha256(env.store.body(env.layout.manifest(target.id))).hexdigest()
+
+
+@pytest.mark.usefixtures("indexed")
+def test_reads_only_the_newest_manifests(env: FakeEnvironment) -> None:
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ)
+
+
+@pytest.mark.usefixtures("indexed")
+def test_reads_snapshots_added_by_a_release_without_index_support(env: FakeEnvironment) -> None:
+    commit_snapshots(env, 3)
+
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ + 3)
+
+
+def test_rereads_a_snapshot_with_a_new_failed_verification(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    record_failed_verification(env, indexed[3])
+
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ + 1)
+
+
+def test_rereads_a_snapshot_with_a_new_pin(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    env.archive.write(env.layout.pin(indexed[3].id), Pin(at=env.clock.now(), by="me"))
+
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ + 1)
+
+
+def test_rereads_a_snapshot_whose_data_is_missing(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    env.store.lose(env.layout.data(indexed[3].id))
+
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ + 1)
+
+
+def test_omits_a_snapshot_whose_manifest_is_missing(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    env.store.lose(env.layout.manifest(indexed[3].id))
+
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ)
+
+
+def test_rereads_a_replaced_manifest(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    env.store.plant(env.layout.manifest(indexed[3].id), env.store.body(env.layout.manifest(indexed[4].id)))
+
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ + 1)
+
+
+@pytest.mark.usefixtures("indexed")
+def test_uses_the_index_if_signatures_are_not_checked(env: FakeEnvironment) -> None:
+    use_keys(env, signer=None, trusted=[])
+
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ)
+
+
+def test_ignores_an_index_whose_signer_is_no_longer_trusted(
+    env: FakeEnvironment, bob: Person, indexed: list[Snapshot]
+) -> None:
+    use_keys(env, signer=None, trusted=[bob])
+
+    assert_catalog_matches_records(env, manifests_read=len(indexed))
+
+
+def test_ignores_an_index_from_an_unknown_signer(
+    env: FakeEnvironment, alice: Person, eve: Person, indexed: list[Snapshot]
+) -> None:
+    use_keys(env, signer=eve, trusted=[])
+    rewrite_index_header(env)
+    use_keys(env, signer=alice, trusted=[alice])
+
+    assert_catalog_matches_records(env, manifests_read=len(indexed))
+
+
+def test_reads_every_manifest_if_the_index_is_missing(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    env.store.lose(env.layout.index)
+
+    assert_catalog_matches_records(env, manifests_read=len(indexed))
+
+
+def test_ignores_a_truncated_index(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    env.store.truncate(env.layout.index, size_bytes=4000)
+
+    assert_catalog_matches_records(env, manifests_read=len(indexed))
+
+
+def test_ignores_an_index_with_a_flipped_bit(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    env.store.flip_bit(env.layout.index, offset=4000)
+
+    assert_catalog_matches_records(env, manifests_read=len(indexed))
+
+
+def test_ignores_an_object_that_is_not_an_index(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    env.store.plant(env.layout.index, b"<html>")
+
+    assert_catalog_matches_records(env, manifests_read=len(indexed))
 
 
 @pytest.mark.parametrize(
-    ("change", "read"),
+    "header_fields",
     [
-        pytest.param(lambda _: None, 8, id="nothing: only the newest are read"),
-        pytest.param(lambda w: w.commit(3), 11, id="a release without an index went on"),
-        pytest.param(fail_a_proof, 9, id="a proof failed since"),
-        pytest.param(
-            lambda w: w.archive.write(w.layout.pin(w.old[3].id), Pin(at=w.clock.now(), by="me")), 9, id="one was pinned"
-        ),
-        pytest.param(lambda w: w.store.lose(w.layout.data(w.old[3].id)), 9, id="data were lost"),
-        pytest.param(lambda w: w.store.lose(w.manifest(3)), 8, id="a snapshot vanished"),
-        pytest.param(
-            lambda w: w.store.plant(w.manifest(3), w.store.body(w.manifest(4))), 9, id="a manifest was replaced"
-        ),
-        pytest.param(lambda w: w.become(None), 8, id="the reader trusts anybody"),
-        pytest.param(lambda w: w.become(None, w.bob), 30, id="the reader trusts Alice no more"),
-        pytest.param(sign_as_eve, 30, id="a stranger signed the index"),
-        pytest.param(lambda w: w.store.lose(w.layout.index), 30, id="it is lost"),
-        pytest.param(lambda w: w.store.truncate(w.layout.index, size_bytes=4000), 30, id="it is cut off"),
-        pytest.param(lambda w: w.store.flip_bit(w.layout.index, offset=4000), 30, id="a bit of it fell"),
-        pytest.param(lambda w: w.store.plant(w.layout.index, b"<html>"), 30, id="it is something else"),
-        pytest.param(lambda w: w.change_head(shape="other"), 30, id="it is of a release with other fields"),
-        pytest.param(lambda w: w.change_head(version=2), 30, id="it is of a later format"),
-        pytest.param(lambda w: w.change_head(at="2031-01-01T00:00:00Z"), 30, id="it is of a time to come"),
+        pytest.param({"shape": "other"}, id="release with different fields"),
+        pytest.param({"version": 2}, id="newer format"),
+        pytest.param({"at": "2031-01-01T00:00:00Z"}, id="timestamp in the future"),
     ],
 )
-def test_catalog_is_that_of_the_records(world: Indexed, change: Callable[[Indexed], object], read: int) -> None:
-    world.commit()
-    update_index(world.archive)
+def test_ignores_an_index_with_an_unusable_header(
+    env: FakeEnvironment, indexed: list[Snapshot], header_fields: dict[str, object]
+) -> None:
+    rewrite_index_header(env, **header_fields)
 
-    change(world)
-
-    assert world.read()[1] == read
+    assert_catalog_matches_records(env, manifests_read=len(indexed))
 
 
-def test_failed_verification_that_replicates_late_is_not_hidden(world: Indexed, monkeypatch) -> None:
-    world.commit()
-    keys_before = set(world.store.keys)
-    fail_a_proof(world)
-    [late_key] = set(world.store.keys) - keys_before
-    get = world.store.get
+def test_failed_verification_that_replicates_late_is_not_hidden(
+    env: FakeEnvironment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    snapshots = commit_snapshots(env, 30)
+    keys_before = set(env.store.keys)
+    record_failed_verification(env, snapshots[3])
+    [late_key] = set(env.store.keys) - keys_before
+    get = env.store.get
 
     def get_from_lagging_replica(key: str, *, limit_bytes: int) -> bytes:
         if key == late_key:
@@ -130,144 +228,166 @@ def test_failed_verification_that_replicates_late_is_not_hidden(world: Indexed, 
         return get(key, limit_bytes=limit_bytes)
 
     with monkeypatch.context() as patch:
-        patch.setattr(world.store, "get", get_from_lagging_replica)
-        update_index(world.archive)
+        patch.setattr(env.store, "get", get_from_lagging_replica)
+        update_index(env.archive)
 
-    assert world.layout.index in world.store.keys
-    assert [each.id for each in world.catalog.snapshots if each.is_damaged] == [world.old[3].id]
+    assert env.layout.index in env.store.keys
+    assert [listed.id for listed in env.catalog.snapshots if listed.is_damaged] == [snapshots[3].id]
 
 
-def test_entry_counts_only_for_readers_who_trust_all_its_signers(world: Indexed) -> None:
-    """Alice's signature on the index vouches neither for what Bob signed, nor for what he only named."""
-    world.become(None)
-    world.commit(2)
-    world.become(world.bob, world.bob)
-    digest = hashlib.sha256(world.store.body(world.manifest(0))).hexdigest()
-    named = {"id": world.old[0].manifest.id, "digest": digest, "signed_by": world.alice.key}
-    said = json.dumps({"version": 1, "cluster": "prod", "snapshots": [named]}).encode()
-    world.store.plant(world.layout.newest, world.store.signatures.sign(said, record_path="prod/newest.json"))
-    world.commit(1)
-    attest_snapshot(
-        SigningCandidate(
-            world.old[1], {"manifest.json": f"sha256:{hashlib.sha256(world.store.body(world.manifest(1))).hexdigest()}"}
-        ),
-        by="bob",
-        archive=world.archive,
-    )
-    world.become(world.alice, world.alice, world.bob)
-    world.commit()
-    update_index(world.archive)
-    assert (len(world.read()[0].snapshots), world.read()[1]) == (33, 9)
+def test_entry_is_used_only_if_the_reader_trusts_all_its_signers(
+    env: FakeEnvironment, alice: Person, bob: Person
+) -> None:
+    """Alice's signature on the index does not cover snapshots that Bob signed, attested or only referenced."""
+    use_keys(env, signer=None, trusted=[])
+    referenced, attested = commit_snapshots(env, 2)
+    use_keys(env, signer=bob, trusted=[bob])
+    reference = {"id": referenced.manifest.id, "digest": manifest_sha256(env, referenced), "signed_by": alice.key}
+    record = json.dumps({"version": 1, "cluster": "prod", "snapshots": [reference]}).encode()
+    env.store.plant(env.layout.newest, env.store.signatures.sign(record, record_path="prod/newest.json"))
+    [signed] = commit_snapshots(env, 1)
+    candidate = SigningCandidate(attested, {"manifest.json": f"sha256:{manifest_sha256(env, attested)}"})
+    attest_snapshot(candidate, by="bob", archive=env.archive)
+    use_keys(env, signer=alice, trusted=[alice, bob])
+    commit_snapshots(env, 30)
+    update_index(env.archive)
+    assert len(env.catalog.snapshots) == 33
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ + 1)
 
-    world.become(None, world.alice)
+    use_keys(env, signer=None, trusted=[alice])
 
-    assert [each.id for each in world.read()[0].unsigned] == [each.id for each in world.old[:3]]
+    assert [listed.id for listed in env.catalog.unsigned] == [referenced.id, attested.id, signed.id]
+    assert_catalog_matches_records(env)
 
 
 @pytest.mark.slow
-def test_blocks_of_a_stranger_never_get_our_signature(world: Indexed) -> None:
-    """Who trusts anybody uses any index, and must not make it one that others trust."""
-    world.become(world.eve)
-    world.commit(200)
-    update_index(world.archive)
-    world.become(world.alice)
-    world.commit(16)
-    world.store.calls.clear()
+def test_blocks_from_another_signer_are_rebuilt_before_they_are_signed(
+    env: FakeEnvironment, alice: Person, eve: Person
+) -> None:
+    """A writer that checks no signatures accepts any index, and must not make that index trusted by others."""
+    use_keys(env, signer=eve, trusted=[])
+    snapshots = commit_snapshots(env, 200)
+    oldest_manifest = env.layout.manifest(snapshots[0].id)
+    update_index(env.archive)
+    use_keys(env, signer=alice, trusted=[])
+    commit_snapshots(env, 16)
+    env.store.calls.clear()
 
-    update_index(world.archive)
+    update_index(env.archive)
 
-    assert ("get", world.manifest(0)) in world.store.calls
-    world.commit(16)
-    world.store.calls.clear()
-    update_index(world.archive)
-    assert ("get", world.manifest(0)) not in world.store.calls, "a full block of our own is kept"
-    assert world.read()[1] == 8
+    assert ("get", oldest_manifest) in env.store.calls
+
+    commit_snapshots(env, 16)
+    env.store.calls.clear()
+    update_index(env.archive)
+
+    assert ("get", oldest_manifest) not in env.store.calls, "a writer must reuse its own full blocks"
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ)
 
 
-def test_it_is_written_for_every_sixteenth_snapshot_and_never_without_a_key_that_counts(world: Indexed) -> None:
+def test_index_is_written_every_16_snapshots_and_only_with_a_trusted_key(env: FakeEnvironment, alice: Person) -> None:
     for _ in range(41):
-        world.commit(1)
-        update_index(world.archive)
-    assert [event.fields["snapshots"] for event in world.events.of("index.stored")] == [16, 32]
+        commit_snapshots(env, 1)
+        update_index(env.archive)
+    assert [event.fields["snapshots"] for event in env.events.of("index.stored")] == [16, 32]
 
-    world.commit(16)
-    world.become(None, world.alice)
-    update_index(world.archive)
+    commit_snapshots(env, 16)
+    use_keys(env, signer=None, trusted=[alice])
+    update_index(env.archive)
 
-    assert len(world.events.of("index.stored")) == 2
-
-
-def test_operator_goes_on_where_it_cannot_be_stored_and_finds_a_record_that_rotted(world: Indexed) -> None:
-    world.commit()
-    world.store.fail("put", StoreFull("no room"))
-    assert len(world.scope.read_catalog().snapshots) == 30
-    assert world.events.of("index.not_stored")
-    world.restart()
-    world.scope.read_catalog()
-    world.store.flip_bit(world.manifest(3), offset=0)
-    world.scope.verified_fraction = 0.0
-
-    world.controller.reverify()
-
-    assert [each.name for each in world.scope.state.catalog.unreadable] == [world.old[3].manifest.id]
-    assert len(world.read()[0].unreadable) == 1
+    assert len(env.events.of("index.stored")) == 2
 
 
-def test_store_that_stops_answering_is_told_and_hidden_by_no_index(world: Indexed) -> None:
-    world.commit()
-    update_index(world.archive)
-    for each in world.old[-8:]:
-        world.store.close_folder(world.layout.manifest(each.id), StoreUnreachable("gone"))
+def test_operator_tolerates_a_failed_index_write_and_detects_a_corrupt_record(
+    operator: OperatorHarness, alice: Person, bob: Person
+) -> None:
+    use_keys(operator, signer=alice, trusted=[alice, bob])
+    snapshots = commit_snapshots(operator, 30)
+    operator.store.fail("put", StoreFull("quota exceeded"))
+
+    assert len(operator.scope.read_catalog().snapshots) == 30
+    assert operator.events.of("index.not_stored")
+
+    operator.restart()
+    operator.scope.read_catalog()
+    operator.store.flip_bit(operator.layout.manifest(snapshots[3].id), offset=0)
+    operator.scope.verified_fraction = 0.0
+    operator.controller.reverify()
+
+    assert [record.name for record in operator.scope.state.catalog.unreadable] == [snapshots[3].manifest.id]
+    assert len(operator.catalog.unreadable) == 1
+    assert_catalog_matches_records(operator)
+
+
+def test_index_does_not_hide_a_store_outage(env: FakeEnvironment, indexed: list[Snapshot]) -> None:
+    for recent in indexed[-ALWAYS_READ:]:
+        env.store.close_folder(env.layout.manifest(recent.id), StoreUnreachable("connection refused"))
 
     with pytest.raises(StoreUnreachable):
-        read_catalog(world.archive)
+        read_catalog(env.archive)
 
 
-def test_commands_that_change_snapshots_write_it_and_verify_reads_every_record(world: Indexed, tmp_path: Path) -> None:
-    world.commit()
+def test_modifying_commands_write_the_index_and_verify_reads_every_record(env: FakeEnvironment, tmp_path: Path) -> None:
+    snapshots = commit_snapshots(env, 30)
     cli = CommandLine(tmp_path)
     root = Path(cli.store)
-    for key in world.store.keys:
+    for key in env.store.keys:
         (root / key).parent.mkdir(parents=True, exist_ok=True)
-        (root / key).write_bytes(world.store.body(key))
-    index, rotten = root / world.layout.index, root / world.manifest(3)
+        (root / key).write_bytes(env.store.body(key))
+    index = root / env.layout.index
+    manifest = root / env.layout.manifest(snapshots[3].id)
     cli.environment["ETCD_DR_STORE"] = str(root / "backups")
     listed = cli("snapshot", "list", "-o", "json").document
     assert not index.exists()
 
-    assert cli("snapshot", "pin", "latest").status == cli("snapshot", "unpin", "latest", "--yes").status == 0
+    assert cli("snapshot", "pin", "latest").status == 0
+    assert cli("snapshot", "unpin", "latest", "--yes").status == 0
 
     assert index.exists()
-    facts = rotten.stat()
-    rotten.write_bytes(b"?" * facts.st_size)
-    os.utime(rotten, ns=(facts.st_atime_ns, facts.st_mtime_ns))
+
+    # Corrupt a manifest without changing its size or modification time.
+    stat = manifest.stat()
+    manifest.write_bytes(b"?" * stat.st_size)
+    os.utime(manifest, ns=(stat.st_atime_ns, stat.st_mtime_ns))
+
     assert cli("snapshot", "list", "-o", "json").document == listed
-    for words in (("prune", "--keep-last", "99", "--dry-run"), ("verify", "--level", "stored"), ("list",)):
-        assert world.old[3].manifest.id in str(cli("snapshot", *words, "-o", "json").document["unreadable"])
+    for arguments in (("prune", "--keep-last", "99", "--dry-run"), ("verify", "--level", "stored"), ("list",)):
+        assert snapshots[3].manifest.id in str(cli("snapshot", *arguments, "-o", "json").document["unreadable"])
 
 
-def index_block(*snapshots):
-    rows = [(IndexEntry("listing", one.summary, "", "", False, ()), one.records.load()) for one in snapshots]
-    return IndexBlock.of(rows, subject="index")
+def index_block(*snapshots: Snapshot) -> IndexBlock:
+    entries = [
+        (IndexEntry("listing", source.summary, "", "", False, ()), source.records.load()) for source in snapshots
+    ]
+    return IndexBlock.of(entries, subject="index")
 
 
-def test_block_returns_identical_records(world: Indexed) -> None:
-    taken = world.take().snapshot
-    local_time = taken.taken_at.replace(tzinfo=timezone(timedelta(hours=2)))
-    unusual = taken.manifest.replace(taken_at=local_time, usage=None, labels={"note": "two\nlines"})
-    written = [taken, taken.with_records(manifest=unusual), snapshot("2026-08-20")]
-    block = index_block(*written)
+def test_block_returns_identical_records(env: FakeEnvironment) -> None:
+    ordinary = env.take().snapshot
+    local_time = ordinary.taken_at.replace(tzinfo=timezone(timedelta(hours=2)))
+    unusual = ordinary.manifest.replace(taken_at=local_time, usage=None, labels={"note": "two\nlines"})
+    originals = [ordinary, ordinary.with_records(manifest=unusual), snapshot("2026-08-20")]
+    block = index_block(*originals)
 
-    read = [block.snapshot(row, original.signature) for row, original in enumerate(written)]
+    copies = [block.snapshot(row, original.signature) for row, original in enumerate(originals)]
 
-    assert read == written
-    assert [one.summary for one in read] == [one.summary for one in written]
-    assert [canonical_json(one.manifest) for one in read] == [canonical_json(one.manifest) for one in written]
-    assert [Snapshot.of(one.manifest).summary.previous for one in read] == [(), (), None]
+    assert copies == originals
+    for copy, original in zip(copies, originals, strict=True):
+        assert copy.summary == original.summary
+        assert canonical_json(copy.manifest) == canonical_json(original.manifest)
+    assert [Snapshot.of(copy.manifest).summary.previous for copy in copies] == [(), (), None]
 
 
-@pytest.mark.parametrize("damage", [b"", b"not zlib", zlib.compress(b"[[7]]"), zlib.compress(b"{}")])
-def test_damaged_block_is_reported(damage) -> None:
+@pytest.mark.parametrize(
+    "damage",
+    [
+        pytest.param(b"", id="empty"),
+        pytest.param(b"not zlib", id="not compressed"),
+        pytest.param(zlib.compress(b"[[7]]"), id="invalid entry"),
+        pytest.param(zlib.compress(b"{}"), id="not a list"),
+    ],
+)
+def test_damaged_block_is_reported(damage: bytes) -> None:
     original = snapshot("2026-08-20")
     block = index_block(original)
     damaged_records = IndexBlock(block.sizes, block.body[: block.sizes.entries_bytes] + damage, subject="index")
@@ -279,35 +399,36 @@ def test_damaged_block_is_reported(damage) -> None:
 
 
 @pytest.mark.parametrize("edit", [{"reason": "\ud800"}, {"duration_seconds": float("inf")}], ids=["surrogate", "inf"])
-def test_manifest_that_is_not_strict_json_is_read_from_the_store(world: Indexed, edit) -> None:
-    world.become(None)
-    world.commit()
-    manifest = json.loads(world.store.body(world.manifest(3)))
-    world.store.plant(world.manifest(3), json.dumps(manifest | edit).encode())
+def test_manifest_that_is_not_strict_json_is_read_from_the_store(env: FakeEnvironment, edit: dict[str, object]) -> None:
+    use_keys(env, signer=None, trusted=[])
+    snapshots = commit_snapshots(env, 30)
+    manifest = json.loads(env.store.body(env.layout.manifest(snapshots[3].id)))
+    env.store.plant(env.layout.manifest(snapshots[3].id), json.dumps(manifest | edit).encode())
 
-    update_index(world.archive)
+    update_index(env.archive)
 
-    catalog, manifests_read = world.read()
-    assert len(catalog.snapshots) == 30
-    assert manifests_read == 9
+    assert len(env.catalog.snapshots) == 30
+    assert_catalog_matches_records(env, manifests_read=ALWAYS_READ + 1)
 
 
 @pytest.mark.parametrize("command", ["snapshot list", "snapshot list -o json", "readiness", "objectives"])
-def test_commands_do_not_parse_the_records_of_old_snapshots(world: Indexed, tmp_path, monkeypatch, command) -> None:
+def test_commands_do_not_parse_the_records_of_old_snapshots(
+    env: FakeEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
     """Parsing every manifest would take seconds in a large store."""
-    world.commit(60)
+    commit_snapshots(env, 60)
     cli = CommandLine(tmp_path)
     root = Path(cli.store)
-    for key in world.store.keys:
+    for key in env.store.keys:
         (root / key).parent.mkdir(parents=True, exist_ok=True)
-        (root / key).write_bytes(world.store.body(key))
+        (root / key).write_bytes(env.store.body(key))
     cli.environment["ETCD_DR_STORE"] = str(root / "backups")
     cli("snapshot", "pin", "latest")
-    assert (root / world.layout.index).exists()
+    assert (root / env.layout.index).exists()
     parsed_rows = set()
     load = IndexedRecords.load
 
-    def record_load(records):
+    def record_load(records: IndexedRecords) -> object:
         parsed_rows.add(records.row)
         return load(records)
 

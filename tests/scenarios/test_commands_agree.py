@@ -1,91 +1,237 @@
-"""One fact is one fact: whichever command is asked about a cluster, the answer is the same.
-
-A row bends a sound `JudgedWorld` in one way, and names all that is said of it: the codes of `health` and `doctor`, the
-reasons of `readiness`, and the check of a kit that does not pass.
-"""
+"""`health`, `doctor`, `readiness`, `kit check` and the operator report the same problems for the same cluster."""
 
 from __future__ import annotations
 
-from etcd_dr.config.cluster import HealthSection
-from rows import bend, rows
-from scenarios.judged_world import ASKS_MEMBERS, LOOKS, JudgedWorld
+from datetime import timedelta
+from pathlib import Path
 
-OF_THE_STORE = {
-    "sound": ("", "", "", ""),
-    "the newest snapshot is old": ("wait 1.5", "snapshot.stale", "snapshot.stale", "snapshot age"),
-    "it is damaged": (
-        "take_another; lose data",
-        "snapshot.damaged_newest",
-        "snapshot.newest_damaged",
-        "newest snapshot",
-    ),
-    "nothing was ever saved": ("lose snapshots", "snapshot.never", "snapshot.none", "store"),
-    "no drill": ("lose drills", "drill.stale", "drill.never", "drill"),
-    "the drill is overdue": ("lose drills; drill days_ago=8.1", "drill.stale", "drill.stale", "drill"),
-    "a drill could not be carried out": ("take_another; drill inconclusive", "", "", ""),
-    "the last drill failed": ("wait 0.01; drill failed; take_another", "drill.failed", "drill.failed", "drill"),
-    "the store does not answer": ("cut_store_off", "store.unreachable", "store.unreachable", "store"),
-    "snapshots are as good without changes": ("close_changes", "changes.behind", "changes.behind", "log of changes"),
-    "the key file does not open Secrets": ("close_secrets", "secrets.closed", "secrets.closed", "encrypted Secrets"),
-    "keys have vanished": ("lose_keys", "data.mass_deletion", "data.mass_deletion", ""),
-    "more would be lost than allowed": ("rpo 1; wait 1.2", "objective.rpo_broken", "objective.rpo", ""),
-}
-OF_MEMBERS = {
-    "a member is lost": ("cluster.m3.stop", "member.unreachable quorum.no_tolerance", ""),
-    "quorum is lost": ("cluster.m2.stop; cluster.m3.stop", "member.unreachable quorum.lost leader.none", "quorum.lost"),
-}
-AT_NODES = {"snapshot.stale": "backup.old", "snapshot.never": "backup.none", "store.unreachable": "backup.store"}
-"""What the doctor calls the same where it makes no health round."""
+import pytest
+
+from builders.operator import OperatorHarness
+from etcd_dr.config.cluster import ChangesSection, HealthSection, ObjectivesSection
+from etcd_dr.domain.records import canonical_json
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial
+from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from etcd_dr.errors import StoreDenied, StoreUnreachable
+from fakes.catalog import with_proof
+from scenarios.status_commands import StatusCommands
+
+HOUR = 3600
+DOCTOR_CODES = {"snapshot.stale": "backup.old", "snapshot.never": "backup.none", "store.unreachable": "backup.store"}
+"""The codes that `doctor` uses for the same findings if it runs no health check."""
 
 
-@rows("orders, code, reason, check", OF_THE_STORE)
-def test_every_command_says_the_same_of_the_store(
-    world: JudgedWorld, orders: str, code: str, reason: str, check: str
+@pytest.fixture
+def operator(tmp_path: Path) -> OperatorHarness:
+    """Return the operator of a healthy cluster with one recent snapshot that has passed a drill."""
+    operator = OperatorHarness(tmp_path, keys=20)
+    snapshot = operator.take().snapshot
+    operator.verify(snapshot)  # records that the key can decrypt the snapshot
+    record_drill(operator, VerificationResult.PASSED)
+    operator.controller.refresh()
+    return operator
+
+
+def record_drill(operator: OperatorHarness, result: VerificationResult, *, days_ago: float = 0) -> None:
+    """Store a drill result for the newest snapshot."""
+    snapshot = operator.catalog.newest
+    drilled_at = operator.clock.now() - timedelta(days=days_ago)
+    drilled = with_proof(snapshot, VerificationLevel.RESTORABLE, result, at=drilled_at)
+    operator.plant_proof(snapshot, drilled.verifications[-1])
+
+
+def delete_drill_results(operator: OperatorHarness) -> None:
+    for key in operator.store.keys:
+        if "/restorable-" in key:
+            operator.store.lose(key)
+
+
+def assert_all_commands_report(
+    operator: OperatorHarness, *, findings: set[str], readiness: set[str], kit_checks: set[str]
 ) -> None:
-    """So do the status page and the metric that an alert goes by, and the doctor however it reaches the nodes."""
-    health = bend(world, orders).health()
-
-    assert set(health) == set(code.split())
-    assert world.operator() == (health, set(reason.split()))
-    assert (world.value("etcd_dr_drill_last_result", cluster="prod", store="main") == 0) is (code == "drill.failed")
-    assert world.readiness() == set(reason.split())
-    assert world.kit() == {check} - {""}
-    at_nodes = {AT_NODES.get(code, code): severity for code, severity in health.items()}
-    assert world.doctor() == {name: health if name in ASKS_MEMBERS else at_nodes for name in LOOKS}
-
-
-@rows("orders, codes, reason", OF_MEMBERS)
-def test_whoever_asks_the_members_says_the_same(world: JudgedWorld, orders: str, codes: str, reason: str) -> None:
-    """`readiness` asks the store alone, and a kit holds no members. The doctor knows more: what their nodes show."""
-    health = bend(world, orders).health()
-
-    assert set(health) == set(codes.split())
-    assert world.operator() == (health, set(reason.split()))
-    assert world.readiness() == world.kit() == set()
-    assert all(told.items() >= health.items() for name, told in world.doctor().items() if name in ASKS_MEMBERS)
+    """Check every command, `doctor` on every platform, the status page, and the metric of the drill alert."""
+    commands = StatusCommands(operator)
+    health = commands.health()
+    assert set(health) == findings
+    assert commands.status_page() == (health, readiness)
+    last_drill_result = operator.metric("etcd_dr_drill_last_result", cluster="prod", store="main")
+    assert (last_drill_result == 0) is ("drill.failed" in findings)
+    assert commands.readiness() == readiness
+    assert commands.kit_check() == kit_checks
+    assert commands.doctor_with_endpoints(platform="systemd") == health
+    assert commands.doctor_with_endpoints(platform="static-pod") == health
+    doctor_findings = {DOCTOR_CODES.get(code, code): severity for code, severity in health.items()}
+    assert commands.doctor_without_endpoints() == doctor_findings
+    assert commands.doctor_on_talos() == doctor_findings
 
 
-def test_limits_of_the_configuration_count_everywhere(world: JudgedWorld) -> None:
-    """`health.thresholds` is no matter of `health` alone."""
-    world.configure(health=HealthSection(thresholds={"snapshot_stale_warning_intervals": 3}))
-    world.wait(2.9)
-    young = world.health(), world.doctor()["nodes without endpoints"], world.readiness(), world.kit()
-    world.wait(0.1)
-
-    assert young == ({}, {}, set(), set())
-    assert set(world.health()) == world.readiness() == {"snapshot.stale"}
-    assert set(world.doctor()["nodes without endpoints"]) == {"backup.old"}
-    assert world.kit() == {"snapshot age"}
+def test_healthy_cluster_has_no_problems(operator: OperatorHarness) -> None:
+    assert_all_commands_report(operator, findings=set(), readiness=set(), kit_checks=set())
 
 
-def test_without_a_schedule_an_old_snapshot_is_no_alarm(world: JudgedWorld) -> None:
-    """Nothing is late that was never promised; what would be lost grows all the same."""
-    world.configure(schedule=None)
-    world.wait(24)
+def test_reports_a_stale_snapshot(operator: OperatorHarness) -> None:
+    operator.clock.advance(1.5 * HOUR)
 
-    health = world.health()
+    assert_all_commands_report(
+        operator, findings={"snapshot.stale"}, readiness={"snapshot.stale"}, kit_checks={"snapshot age"}
+    )
+
+
+def test_reports_that_the_newest_snapshot_is_damaged(operator: OperatorHarness) -> None:
+    newest = operator.take().snapshot
+    operator.store.lose(operator.layout.data(newest.id))
+
+    assert_all_commands_report(
+        operator,
+        findings={"snapshot.damaged_newest"},
+        readiness={"snapshot.newest_damaged"},
+        kit_checks={"newest snapshot"},
+    )
+
+
+def test_reports_a_store_without_snapshots(operator: OperatorHarness) -> None:
+    for key in operator.store.keys:
+        if key.startswith(operator.layout.snapshots):
+            operator.store.lose(key)
+
+    assert_all_commands_report(operator, findings={"snapshot.never"}, readiness={"snapshot.none"}, kit_checks={"store"})
+
+
+def test_reports_that_no_drill_has_run(operator: OperatorHarness) -> None:
+    delete_drill_results(operator)
+
+    assert_all_commands_report(operator, findings={"drill.stale"}, readiness={"drill.never"}, kit_checks={"drill"})
+
+
+def test_reports_an_overdue_drill(operator: OperatorHarness) -> None:
+    delete_drill_results(operator)
+    record_drill(operator, VerificationResult.PASSED, days_ago=8.1)
+
+    assert_all_commands_report(operator, findings={"drill.stale"}, readiness={"drill.stale"}, kit_checks={"drill"})
+
+
+def test_inconclusive_drill_is_not_a_problem(operator: OperatorHarness) -> None:
+    operator.take()
+    record_drill(operator, VerificationResult.INCONCLUSIVE)
+
+    assert_all_commands_report(operator, findings=set(), readiness=set(), kit_checks=set())
+
+
+def test_reports_a_failed_drill(operator: OperatorHarness) -> None:
+    operator.clock.advance(36)
+    record_drill(operator, VerificationResult.FAILED)
+    operator.take()
+
+    assert_all_commands_report(operator, findings={"drill.failed"}, readiness={"drill.failed"}, kit_checks={"drill"})
+
+
+def test_reports_an_unreachable_store(operator: OperatorHarness) -> None:
+    operator.store.fail("list", StoreUnreachable("no route to host"), times=999)
+
+    assert_all_commands_report(
+        operator, findings={"store.unreachable"}, readiness={"store.unreachable"}, kit_checks={"store"}
+    )
+
+
+def test_unreadable_change_log_does_not_affect_the_snapshots(operator: OperatorHarness) -> None:
+    operator.configure(changes=ChangesSection(enabled=True))
+    operator.controller.refresh()
+    operator.store.close_folder(operator.layout.changes, StoreDenied("access denied"))
+
+    assert_all_commands_report(
+        operator, findings={"changes.behind"}, readiness={"changes.behind"}, kit_checks={"log of changes"}
+    )
+
+
+def test_reports_a_key_file_that_cannot_decrypt_secrets(operator: OperatorHarness) -> None:
+    snapshot = operator.catalog.newest
+    manifest = snapshot.manifest.replace(key_files=(KeyFileTrial(name="m1/enc.yaml", tried=5, opened=0),))
+    operator.store.plant(operator.layout.manifest(snapshot.id), canonical_json(manifest))
+
+    assert_all_commands_report(
+        operator, findings={"secrets.closed"}, readiness={"secrets.closed"}, kit_checks={"encrypted Secrets"}
+    )
+
+
+def test_reports_a_mass_deletion(operator: OperatorHarness) -> None:
+    now = operator.clock.now()
+    drop = KeyCountDrop(keys_before=2000, before_at=now, keys_after=500, at=now)
+    pin = Pin(at=now, by=PINNED_BY, reason="mass deletion", fall=drop)
+    operator.store.plant(operator.layout.pin(operator.catalog.newest.id), canonical_json(pin))
+
+    assert_all_commands_report(
+        operator, findings={"data.mass_deletion"}, readiness={"data.mass_deletion"}, kit_checks=set()
+    )
+
+
+def test_reports_an_rpo_violation(operator: OperatorHarness) -> None:
+    operator.configure(objectives=ObjectivesSection(rpo=timedelta(hours=1)))
+    operator.controller.refresh()
+    operator.clock.advance(1.2 * HOUR)
+
+    assert_all_commands_report(
+        operator, findings={"objective.rpo_broken"}, readiness={"objective.rpo"}, kit_checks=set()
+    )
+
+
+@pytest.mark.parametrize(
+    ("stopped_members", "findings", "readiness"),
+    [
+        pytest.param(["m3"], {"member.unreachable", "quorum.no_tolerance"}, set(), id="one member down"),
+        pytest.param(
+            ["m2", "m3"], {"member.unreachable", "quorum.lost", "leader.none"}, {"quorum.lost"}, id="quorum lost"
+        ),
+    ],
+)
+def test_commands_that_query_the_members_agree(
+    operator: OperatorHarness, stopped_members: list[str], findings: set[str], readiness: set[str]
+) -> None:
+    """`readiness` and `kit check` do not query the members. `doctor` adds findings from the nodes."""
+    commands = StatusCommands(operator)
+    for name in stopped_members:
+        operator.cluster[name].stop()
+
+    health = commands.health()
+
+    assert set(health) == findings
+    assert commands.status_page() == (health, readiness)
+    assert commands.readiness() == set()
+    assert commands.kit_check() == set()
+    assert commands.doctor_with_endpoints(platform="systemd").items() >= health.items()
+    assert commands.doctor_with_endpoints(platform="static-pod").items() >= health.items()
+
+
+def test_health_thresholds_apply_to_every_command(operator: OperatorHarness) -> None:
+    commands = StatusCommands(operator)
+    operator.configure(health=HealthSection(thresholds={"snapshot_stale_warning_intervals": 3}))
+
+    operator.clock.advance(2.9 * HOUR)
+
+    assert commands.health() == {}
+    assert commands.doctor_without_endpoints() == {}
+    assert commands.readiness() == set()
+    assert commands.kit_check() == set()
+
+    operator.clock.advance(0.1 * HOUR)
+
+    assert set(commands.health()) == {"snapshot.stale"}
+    assert set(commands.doctor_without_endpoints()) == {"backup.old"}
+    assert commands.readiness() == {"snapshot.stale"}
+    assert commands.kit_check() == {"snapshot age"}
+
+
+def test_old_snapshot_is_only_informational_without_a_schedule(operator: OperatorHarness) -> None:
+    """No snapshot is overdue, but the potential data loss still grows."""
+    commands = StatusCommands(operator)
+    operator.configure(schedule=None)
+    operator.controller.refresh()
+    operator.clock.advance(24 * HOUR)
+
+    health = commands.health()
 
     assert {code: severity.exit_status for code, severity in health.items()} == {"snapshot.stale": 0}
-    assert world.doctor()["plain etcd"] == health
-    assert world.readiness() == {"schedule.none"}
-    assert world.kit() == {"snapshot age"}
+    assert commands.doctor_with_endpoints(platform="systemd") == health
+    assert commands.readiness() == {"schedule.none"}
+    assert commands.kit_check() == {"snapshot age"}

@@ -1,161 +1,301 @@
-"""Replicas share the leases of all clusters, hand them over, and never lead one together.
-
-A row of SHARES gives orders to a ReplicaWorld of ten clusters, and says how many each replica leads in the end.
-"""
+"""Replicas balance and hand over the leases of their clusters. A cluster never has two leaders."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from threading import Event
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from builders.environment import FakeEnvironment
 from etcd_dr.config.model import KubernetesSection, LeaseSection
 from etcd_dr.errors import ApiDenied, ApiUnreachable, ConfigError
 from etcd_dr.operator.leadership import LeaseLeadership, SoleLeadership, leadership_lines, make_leadership
 from etcd_dr.ports.operator import LeadershipMode
 from fakes.context import fake_context
-from rows import bend, rows
-from scenarios.replica_world import ReplicaWorld
+from scenarios.replicas import Replica, ReplicaGroup
 
-TEN = [f"c{number}" for number in range(10)]
-ONE, TWO = "join a; pass_seconds 10", "join a b; pass_seconds 60"
-BUSY = f"{ONE}; a.begin_work; join b; pass_seconds 60"
-SHARES = {
-    "a replica alone leads everything in its first round": ("join a; pass_seconds 5", [10]),
-    "a second one gets half before any lease runs out": (f"{ONE}; join b; pass_seconds 25", [5, 5]),
-    "a lease with work under way is not given": (BUSY, [10, 0]),
-    "it is given when the work has ended": (f"{BUSY}; a.end_work; pass_seconds 30", [5, 5]),
-    "a graceful stop hands over within one retry period": (f"{TWO}; a.stop; pass_seconds 5", [0, 10]),
-    "a dead leader is not followed before its lease has run out": (f"{TWO}; a.pause; pass_seconds 25", [0, 5]),
-    "it is followed a retry period later at most": (f"{TWO}; a.pause; pass_seconds 40", [0, 10]),
-    "a paused leader gets its share again": (f"{TWO}; a.pause; pass_seconds 60; a.wake; pass_seconds 60", [5, 5]),
-    "a rolling update ends with a fair spread": (
-        f"{TWO}; a.stop; pass_seconds 20; join c; pass_seconds 60; b.stop; pass_seconds 20; join d; pass_seconds 60",
-        [0, 0, 5, 5],
-    ),
-}
+CLUSTERS = [f"c{number}" for number in range(10)]
 
 
-def world_after(orders: str) -> ReplicaWorld:
-    return bend(ReplicaWorld(clusters=TEN), orders)
+@pytest.fixture
+def group(env: FakeEnvironment) -> ReplicaGroup:
+    """Return a group for ten clusters that has no replicas yet."""
+    return ReplicaGroup(env, clusters=CLUSTERS)
 
 
-@rows("orders, shares", SHARES)
-def test_leases_are_shared(orders: str, shares: list[int]) -> None:
-    world = world_after(orders)
-
-    assert [len(each.led) for each in world.replicas] == shares
-    assert all(world.api.records[name].holder == each.name for each in world.replicas for name in each.led)
-
-
-def test_three_replicas_share_evenly_and_stay_so() -> None:
-    world = world_after("join a b c; pass_seconds 120")
-    moved = [len(each.events.told) for each in world.replicas]
-
-    world.pass_seconds(200)
-
-    assert sorted(len(each.led) for each in world.replicas) == [3, 3, 4]
-    assert [len(each.events.told) for each in world.replicas] == moved
+@pytest.fixture
+def leader(group: ReplicaGroup) -> Replica:
+    """Return the replica `a`, which leads all ten clusters."""
+    replica = group.add("a")
+    group.run_for(seconds=10)
+    return replica
 
 
-TERMS = {
-    "a term is kept": ("pass_seconds 100", 1),
-    "a renewal whose answer was lost costs nothing": ("a.connection.loses_answers=1; pass_seconds 60", 1),
-    "after an outage a new term begins": ("cut_off; pass_seconds 60; cut_off is_cut=False; pass_seconds 5", 2),
-}
+@pytest.fixture
+def pair(group: ReplicaGroup) -> ReplicaGroup:
+    """Return a group in which the replicas `a` and `b` lead five clusters each."""
+    group.add("a")
+    group.add("b")
+    group.run_for(seconds=60)
+    return group
 
 
-@rows("orders, term", TERMS)
-def test_terms_of_a_replica_alone_are_numbered(orders: str, term: int) -> None:
-    world = world_after(f"{ONE}; {orders}")
-
-    assert (world["a"].led, world["a"].leadership.fencing("c0")) == (TEN, term)
-    assert {record.transitions for record in world.api.records.values()} == {term}
-    assert world["a"].said("leadership.begun", "fencing")[-1] == term
-
-
-FAILURES = {
-    "each call hangs until its time is up": (f"{ONE}; cut_off; a.delay_calls 4", [], ApiUnreachable),
-    "RBAC forbids leases": ("join a; a.forbid_leases", [], ApiDenied),
-    "a lease that is refused costs no other": ("join a; a.connection.refused_names.add c0", TEN[1:], ApiDenied),
-}
+def assert_lease_counts(group: ReplicaGroup, expected: dict[str, int]) -> None:
+    """Check how many clusters each replica leads, and that the leases in the API agree."""
+    assert {replica.name: len(replica.led_clusters) for replica in group.replicas} == expected
+    for replica in group.replicas:
+        for cluster in replica.led_clusters:
+            assert group.api.records[cluster].holder == replica.name
 
 
-@rows("orders, led, error", FAILURES)
-def test_failure_of_a_round_is_told_once(orders: str, led: list[str], error: type[ApiDenied]) -> None:
-    alone = world_after(f"{orders}; pass_seconds 30")["a"]
-
-    assert (alone.led, alone.said("leases.unanswered", "error_code")) == (led, [error.code])
-    lapsed = {"the lease could not be renewed in time"} if error is ApiUnreachable else set()
-    assert set(alone.said("leadership.ended", "reason")) == lapsed
+def assert_leads_all_clusters(group: ReplicaGroup, replica: Replica, *, term: int) -> None:
+    assert replica.led_clusters == CLUSTERS
+    assert replica.leadership.fencing("c0") == term
+    assert {record.transitions for record in group.api.records.values()} == {term}
+    assert replica.logged_values("leadership.begun", field="fencing")[-1] == term
 
 
-def test_paused_leader_knows_by_its_own_clock_that_it_leads_no_more() -> None:
-    world = world_after(f"{ONE}; join b; a.pause; pass_seconds 60")
-    assert (world["a"].led, world["a"].events.of("leadership.ended")) == ([], [])
+def test_single_replica_acquires_all_leases_in_its_first_round(group: ReplicaGroup) -> None:
+    group.add("a")
 
-    bend(world, "a.wake; pass_seconds 5")
+    group.run_for(seconds=5)
 
-    assert sorted(world["a"].said("leadership.ended", "cluster")) == TEN
-
-
-def test_lease_that_was_deleted_begins_anew_in_the_same_round() -> None:
-    alone = world_after(f"{ONE}; api.records.pop c3; pass_seconds 5")["a"]
-
-    [ended] = alone.events.of("leadership.ended")
-    assert alone.led == TEN
-    assert (ended.fields["cluster"], ended.fields["reason"]) == ("c3", "the lease was lost")
+    assert_lease_counts(group, {"a": 10})
 
 
-def test_wish_that_comes_between_costs_the_hand_over_nothing() -> None:
-    """Somebody asked for a lease since its holder saw it last: it is let go all the same, in the same breath."""
-    world = world_after(TWO)
-    for name in world["a"].led:
-        world.api.put(replace(world.api.records[name], wanted_by="c"))
+def test_second_replica_gets_half_of_the_leases_before_any_expires(group: ReplicaGroup, leader: Replica) -> None:
+    group.add("b")
 
-    world["a"].stop()
+    group.run_for(seconds=25)
 
-    assert {record.holder for record in world.api.records.values()} == {"", "b"}
-    assert world["b"].led
+    assert_lease_counts(group, {"a": 5, "b": 5})
 
 
-FAULTS = ["pause", "connection.is_cut=True", "connection.loses_answers=1", "delay_calls 1.5", "begin_work"]
-CURES = ["wake", "connection.is_cut=False", "delay_calls 0", "end_work"]
-ORDERS = st.sampled_from([*FAULTS, *CURES, "leadership.step_down c0"])
+def test_lease_is_not_handed_over_while_a_job_is_running(group: ReplicaGroup, leader: Replica) -> None:
+    leader.start_jobs()
+    group.add("b")
+
+    group.run_for(seconds=60)
+
+    assert_lease_counts(group, {"a": 10, "b": 0})
+
+
+def test_lease_is_handed_over_after_the_job_finishes(group: ReplicaGroup, leader: Replica) -> None:
+    leader.start_jobs()
+    group.add("b")
+    group.run_for(seconds=60)
+
+    leader.finish_jobs()
+    group.run_for(seconds=30)
+
+    assert_lease_counts(group, {"a": 5, "b": 5})
+
+
+def test_graceful_shutdown_hands_over_within_one_retry_period(pair: ReplicaGroup) -> None:
+    pair["a"].stop()
+
+    pair.run_for(seconds=5)
+
+    assert_lease_counts(pair, {"a": 0, "b": 10})
+
+
+def test_dead_leader_is_not_replaced_before_its_lease_expires(pair: ReplicaGroup) -> None:
+    pair["a"].pause()
+
+    pair.run_for(seconds=25)
+
+    assert_lease_counts(pair, {"a": 0, "b": 5})
+
+
+def test_dead_leader_is_replaced_within_one_retry_period_of_the_expiry(pair: ReplicaGroup) -> None:
+    pair["a"].pause()
+
+    pair.run_for(seconds=40)
+
+    assert_lease_counts(pair, {"a": 0, "b": 10})
+
+
+def test_resumed_replica_regains_its_share(pair: ReplicaGroup) -> None:
+    pair["a"].pause()
+    pair.run_for(seconds=60)
+
+    pair["a"].resume()
+    pair.run_for(seconds=60)
+
+    assert_lease_counts(pair, {"a": 5, "b": 5})
+
+
+def test_leases_are_balanced_after_a_rolling_update(pair: ReplicaGroup) -> None:
+    for old_name, new_name in [("a", "c"), ("b", "d")]:
+        pair[old_name].stop()
+        pair.run_for(seconds=20)
+        pair.add(new_name)
+        pair.run_for(seconds=60)
+
+    assert_lease_counts(pair, {"a": 0, "b": 0, "c": 5, "d": 5})
+
+
+def test_three_replicas_reach_a_stable_balance(group: ReplicaGroup) -> None:
+    replicas = [group.add("a"), group.add("b"), group.add("c")]
+    group.run_for(seconds=120)
+    event_counts = [len(replica.events.told) for replica in replicas]
+
+    group.run_for(seconds=200)
+
+    assert sorted(len(replica.led_clusters) for replica in replicas) == [3, 3, 4]
+    assert [len(replica.events.told) for replica in replicas] == event_counts
+
+
+def test_renewals_keep_the_term(group: ReplicaGroup, leader: Replica) -> None:
+    group.run_for(seconds=100)
+
+    assert_leads_all_clusters(group, leader, term=1)
+
+
+def test_lost_renewal_response_keeps_the_term(group: ReplicaGroup, leader: Replica) -> None:
+    leader.drop_next_api_response()
+
+    group.run_for(seconds=60)
+
+    assert_leads_all_clusters(group, leader, term=1)
+
+
+def test_new_term_starts_after_an_api_outage(group: ReplicaGroup, leader: Replica) -> None:
+    leader.disconnect_from_api()
+    group.run_for(seconds=60)
+
+    leader.reconnect_to_api()
+    group.run_for(seconds=5)
+
+    assert_leads_all_clusters(group, leader, term=2)
+
+
+def test_api_timeouts_are_logged_once_and_end_the_leadership(group: ReplicaGroup, leader: Replica) -> None:
+    leader.disconnect_from_api()
+    leader.delay_api_calls(seconds=4)
+
+    group.run_for(seconds=30)
+
+    assert leader.led_clusters == []
+    assert leader.logged_values("leases.unanswered", field="error_code") == [ApiUnreachable.code]
+    assert set(leader.logged_values("leadership.ended", field="reason")) == {"the lease could not be renewed in time"}
+
+
+def test_denied_lease_access_is_logged_once(group: ReplicaGroup) -> None:
+    replica = group.add("a")
+    replica.deny_lease_access()
+
+    group.run_for(seconds=30)
+
+    assert replica.led_clusters == []
+    assert replica.logged_values("leases.unanswered", field="error_code") == [ApiDenied.code]
+    assert replica.events.of("leadership.ended") == []
+
+
+def test_one_denied_lease_does_not_affect_the_others(group: ReplicaGroup) -> None:
+    replica = group.add("a")
+    replica.connection.refused_names.add("c0")
+
+    group.run_for(seconds=30)
+
+    assert replica.led_clusters == CLUSTERS[1:]
+    assert replica.logged_values("leases.unanswered", field="error_code") == [ApiDenied.code]
+    assert replica.events.of("leadership.ended") == []
+
+
+def test_paused_leader_detects_the_expiry_with_its_own_clock(group: ReplicaGroup, leader: Replica) -> None:
+    group.add("b")
+    leader.pause()
+    group.run_for(seconds=60)
+    assert leader.led_clusters == []
+    assert leader.events.of("leadership.ended") == []
+
+    leader.resume()
+    group.run_for(seconds=5)
+
+    assert sorted(leader.logged_values("leadership.ended", field="cluster")) == CLUSTERS
+
+
+def test_deleted_lease_is_recreated_in_the_same_round(group: ReplicaGroup, leader: Replica) -> None:
+    del group.api.records["c3"]
+
+    group.run_for(seconds=5)
+
+    assert leader.led_clusters == CLUSTERS
+    [event] = leader.events.of("leadership.ended")
+    assert event.fields["cluster"] == "c3"
+    assert event.fields["reason"] == "the lease was lost"
+
+
+def test_shutdown_releases_a_lease_that_was_requested_since_the_last_round(pair: ReplicaGroup) -> None:
+    for cluster in pair["a"].led_clusters:
+        pair.api.put(replace(pair.api.records[cluster], wanted_by="c"))
+
+    pair["a"].stop()
+
+    assert {record.holder for record in pair.api.records.values()} == {"", "b"}
+    assert pair["b"].led_clusters
+
+
+def step_down(replica: Replica) -> None:
+    replica.leadership.step_down("c0")
+
+
+FAULTS = [
+    Replica.pause,
+    Replica.disconnect_from_api,
+    Replica.drop_next_api_response,
+    partial(Replica.delay_api_calls, seconds=1.5),
+    Replica.start_jobs,
+]
+REPAIRS = [Replica.resume, Replica.reconnect_to_api, partial(Replica.delay_api_calls, seconds=0), Replica.finish_jobs]
+REPLICA_NAMES = ["a", "b", "c"]
+RANDOM_STEP = st.tuples(
+    st.sampled_from(REPLICA_NAMES), st.sampled_from([*FAULTS, *REPAIRS, step_down]), st.sampled_from([0, 5, 10, 25, 45])
+)
 
 
 @pytest.mark.slow
 @settings(max_examples=settings.default.max_examples // 2)
-@given(st.lists(st.tuples(st.sampled_from("abc"), ORDERS, st.sampled_from([0, 5, 10, 25, 45])), max_size=25))
-def test_whatever_happens_there_is_one_leader_at_most_and_order_returns(steps: list[tuple[str, str, int]]) -> None:
-    world = bend(ReplicaWorld(clusters=TEN[:5]), "join a b c")
-    for name, order, seconds in steps:
-        bend(world, f"{name}.{order}; pass_seconds {seconds}")  # looks after each round that nobody leads twice
-    for replica in world.replicas:
-        bend(replica, "; ".join(CURES))
+@given(st.lists(RANDOM_STEP, max_size=25))
+def test_random_faults_never_cause_two_leaders_or_a_lasting_imbalance(
+    steps: list[tuple[str, Callable[[Replica], None], int]],
+) -> None:
+    group = ReplicaGroup(FakeEnvironment(), clusters=CLUSTERS[:5])
+    for name in REPLICA_NAMES:
+        group.add(name)
+    for name, action, seconds in steps:
+        action(group[name])
+        group.run_for(seconds=seconds)  # fails if a cluster has two leaders
 
-    world.pass_seconds(150)
+    for replica in group.replicas:
+        for repair in REPAIRS:
+            repair(replica)
+    group.run_for(seconds=150)
 
-    assert sorted(len(each.led) for each in world.replicas) == [1, 2, 2]
-
-
-@pytest.fixture
-def world() -> ReplicaWorld:
-    """A replica that leads `prod`."""
-    return bend(ReplicaWorld(), "join a; pass_seconds 5")
+    assert sorted(len(replica.led_clusters) for replica in group.replicas) == [1, 2, 2]
 
 
-@rows("is_clean, holder", {"it lets go": (True, ""), "work that does not end keeps its lease": (False, "a")})
-def test_thread_leads_soon_after_its_start_and_ends(is_clean: bool, holder: str) -> None:
-    world, looked = bend(ReplicaWorld(), "join a"), Event()
-    leadership = world["a"].leadership
-    leadership.check_schedule = lambda _: looked.set()
+@pytest.mark.parametrize(
+    ("is_clean", "holder"),
+    [pytest.param(True, "", id="clean shutdown"), pytest.param(False, "a", id="job still running")],
+)
+def test_election_thread_releases_its_lease_only_at_a_clean_shutdown(
+    env: FakeEnvironment, is_clean: bool, holder: str
+) -> None:
+    group = ReplicaGroup(env)
+    leadership = group.add("a").leadership
+    schedule_checked = Event()
+    leadership.check_schedule = lambda _: schedule_checked.set()
     leadership.start()
-    assert looked.wait(timeout=60)
+    assert schedule_checked.wait(timeout=60)
     assert leadership_lines(leadership) == (
         "lease mode: leader for 1 of 1 cluster",
         "prod: this replica is the leader (term 1)",
@@ -163,58 +303,69 @@ def test_thread_leads_soon_after_its_start_and_ends(is_clean: bool, holder: str)
 
     leadership.stop(is_clean=is_clean)
 
-    assert (world.api.records["prod"].holder, leadership.leads("prod")) == (holder, bool(holder))
+    assert group.api.records["prod"].holder == holder
+    assert leadership.leads("prod") is bool(holder)
 
 
-def test_stop_before_the_start_is_no_error() -> None:
-    assert world_after("join a; a.stop").api.records == {}
+def test_replica_can_stop_before_its_first_round(group: ReplicaGroup) -> None:
+    group.add("a").stop()
+
+    assert group.api.records == {}
 
 
-def test_error_that_nobody_foresaw_is_survived_like_silence(world: ReplicaWorld) -> None:
-    """The rounds go on, or no snapshot would ever be taken again."""
-    world["a"].connection.on_call = lambda: 1 // 0
+def test_unexpected_error_is_handled_like_an_api_outage(env: FakeEnvironment) -> None:
+    """If the error stopped the election rounds, no snapshot would ever be taken again."""
+    group = ReplicaGroup(env)
+    replica = group.add("a")
+    group.run_for(seconds=5)
+    replica.connection.on_call = Mock(side_effect=ZeroDivisionError)
 
-    world.pass_seconds(30)
+    group.run_for(seconds=30)
 
-    [line] = leadership_lines(world["a"].leadership)
+    [line] = leadership_lines(replica.leadership)
     assert line.startswith("survival mode: ")
     assert "ZeroDivisionError" in line
-    assert world["a"].events.of("survival.begun")
-    assert world["a"].looks[-1] == world.clock.now()
+    assert replica.events.of("survival.begun")
+    assert replica.requested_checks[-1] == env.clock.now()
 
 
-def test_wish_to_stop_is_heard_in_a_term_at_once_and_wakes_a_blocked_call(world: ReplicaWorld) -> None:
+def test_shutdown_cancels_the_term_immediately_and_wakes_a_blocked_call(leader: Replica) -> None:
     woken = Event()
 
-    with world["a"].leadership.work("prod") as term, term.overtaken.on_cancel(woken.set):
-        assert (term.cancellation.is_cancelled, term.overtaken.is_cancelled) == (False, False)
-        world["a"].cancellation.cancel("SIGTERM")
+    with leader.leadership.work("c0") as term, term.overtaken.on_cancel(woken.set):
+        assert not term.cancellation.is_cancelled
+        assert not term.overtaken.is_cancelled
 
-        assert (term.cancellation.is_cancelled, term.overtaken.is_cancelled) == (True, True)
+        leader.cancellation.cancel("SIGTERM")
+
+        assert term.cancellation.is_cancelled
+        assert term.overtaken.is_cancelled
         assert term.overtaken.reason == "SIGTERM"
         assert woken.wait(timeout=60)
 
 
-def test_survival_that_begins_while_work_asks_for_a_term_is_told_to_it() -> None:
-    """Work that took it for a term of a lease would not wait for the replica that led last."""
-    leadership = bend(ReplicaWorld(), "join a")["a"].leadership
+def test_term_reflects_a_concurrent_switch_to_survival_mode(env: FakeEnvironment) -> None:
+    """A job that assumed lease mode would not wait for the previous leader."""
+    leadership = ReplicaGroup(env).add("a").leadership
 
     def leads(_: str) -> bool:
-        leadership.mode = LeadershipMode.SURVIVAL  # the thread of the rounds does so at any moment
+        leadership.mode = LeadershipMode.SURVIVAL  # the election thread can do this at any time
         return False
 
     leadership.leads = leads  # type: ignore[method-assign]
 
     with leadership.work("prod", is_urgent=True) as term:
-        assert (term.mode, term.fencing, term.was_last_leader) == (LeadershipMode.SURVIVAL, None, False)
+        assert term.mode is LeadershipMode.SURVIVAL
+        assert term.fencing is None
+        assert not term.was_last_leader
 
 
-def test_process_leads_alone_without_kubernetes_or_leases_and_leases_need_a_way_to_the_api(tmp_path: Path) -> None:
-    def make(section: KubernetesSection | None) -> SoleLeadership | LeaseLeadership:
+def test_api_access_is_required_only_if_leases_are_enabled(tmp_path: Path) -> None:
+    def create(section: KubernetesSection | None) -> SoleLeadership | LeaseLeadership:
         return make_leadership(section, ["prod"], fake_context(), check_schedule=print)
 
-    for section in (None, KubernetesSection(kubeconfig=tmp_path / "none", leases=LeaseSection(enabled=False))):
-        assert isinstance(make(section), SoleLeadership)
-        assert leadership_lines(make(section)) == ()
+    for section in (None, KubernetesSection(kubeconfig=tmp_path / "missing", leases=LeaseSection(enabled=False))):
+        assert isinstance(create(section), SoleLeadership)
+        assert leadership_lines(create(section)) == ()
     with pytest.raises(ConfigError):
-        make(KubernetesSection(kubeconfig=tmp_path / "none"))
+        create(KubernetesSection(kubeconfig=tmp_path / "missing"))

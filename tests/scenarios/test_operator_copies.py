@@ -18,6 +18,7 @@ from etcd_dr.domain.maintenance.plan import DefragmentationBlockReason
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import StoreDenied, StoreError, StoreFull, StoreMisconfigured, StoreUnreachable
 from etcd_dr.operator.defragmentation import DefragmentationJob
 from etcd_dr.operator.snapshots import SnapshotRunOrigin
@@ -29,7 +30,6 @@ from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
 from fakes.leadership import FakeLeadership
 from scenarios.operator_with_copies import OperatorWithCopies
-from scenarios.test_upkeep import LIMITS
 
 RECORDING = ChangesSection(enabled=True)
 TIMEOUT_SECONDS = 60
@@ -51,15 +51,15 @@ def test_copies_snapshots_and_segments_to_every_store(operator: OperatorWithCopi
     operator.restart(changes=RECORDING)
     snapshot_id = operator.back_up()
     segment = operator.record_segment()
-    assert operator.metric("copy_lag_seconds", "offsite") > 0
+    assert operator.metric("etcd_dr_copy_lag_seconds", store="offsite") > 0
 
     operator.copy()
 
     for store in operator.stores:
         assert operator.catalog(store).newest_verified.id == snapshot_id
         assert list_changes(operator.archive(store)) == [segment]
-        assert operator.metric("copy_lag_seconds", store) == 0
-    assert operator.metric("copy_objects_total", "vault", kind="snapshot") == 1
+        assert operator.metric("etcd_dr_copy_lag_seconds", store=store) == 0
+    assert operator.metric("etcd_dr_copy_objects_total", store="vault", kind="snapshot") == 1
     assert operator.store_findings() == set()
 
 
@@ -84,7 +84,7 @@ def test_standby_reports_lag_but_does_not_copy(operator: OperatorWithCopies) -> 
     operator.copy()
 
     assert operator.stores["offsite"].keys == []
-    assert operator.metric("copy_lag_seconds", "offsite") > 0
+    assert operator.metric("etcd_dr_copy_lag_seconds", store="offsite") > 0
 
 
 def test_losing_leadership_stops_a_running_copy(operator: OperatorWithCopies) -> None:
@@ -216,7 +216,7 @@ def test_unusable_main_store_fails_over_once_per_slot(
     operator.copy()
 
     assert operator.snapshot_ids("offsite") == operator.snapshot_ids("vault") == [snapshot_id]
-    assert operator.metric("store_probe_success", "main") == 0
+    assert operator.metric("etcd_dr_store_probe_success", store="main") == 0
     assert operator.scope.state.readiness(operator.clock.now()).source.id == snapshot_id
     assert operator.scope.state.failures == 0
 
@@ -232,7 +232,7 @@ def test_snapshot_is_copied_back_after_the_outage(operator: OperatorWithCopies) 
     operator.copy()
 
     assert operator.snapshot_ids("main") == [first, second]
-    assert operator.metric("store_probe_success", "main") == 1
+    assert operator.metric("etcd_dr_store_probe_success", store="main") == 1
 
 
 def test_status_omits_changes_that_only_the_unreachable_main_store_has(operator: OperatorWithCopies) -> None:
@@ -293,7 +293,8 @@ def test_snapshot_fails_with_the_main_stores_error_if_no_store_works(operator: O
 
     operator.controller.check_schedule()
 
-    assert (operator.scope.state.failures, operator.scope.state.last_failure.message) == (1, "main")
+    assert operator.scope.state.failures == 1
+    assert operator.scope.state.last_failure.message == "main"
 
 
 def test_store_of_another_cluster_is_left_unchanged(operator: OperatorWithCopies) -> None:
@@ -420,7 +421,7 @@ def test_recovery_lock_in_a_copy_postpones_defragmentation(
     for member in operator.fakes.cluster.members:
         member.database = bytes(10_000)
         member.db_in_use_bytes = 1_000
-    operator.scope.watch.thresholds = LIMITS
+    operator.scope.watch.thresholds = Thresholds(fragmented_min_bytes=100)
     operator.scope.defragmentation_ports = lambda *_: pytest.fail("the defragmentation must not start")
     operator.controller.check_health()
     acquire_lock(
@@ -447,7 +448,7 @@ def test_verification_repairs_snapshots_and_segments(operator: OperatorWithCopie
 
     assert [operator.stores[store].body(key) for key in keys] == [operator.stores["offsite"].body(key) for key in keys]
     assert operator.catalog(store).newest.is_verified
-    assert operator.metric("copy_repairs_total", store, result="repaired") == 2
+    assert operator.metric("etcd_dr_copy_repairs_total", store=store, result="repaired") == 2
     assert operator.store_findings() == set()
 
 
@@ -464,6 +465,6 @@ def test_damage_that_cannot_be_repaired_stays_visible(operator: OperatorWithCopi
 
     operator.verify()
 
-    assert operator.metric("copy_damaged_objects", "vault") == 2
+    assert operator.metric("etcd_dr_copy_damaged_objects", store="vault") == 2
     assert ("copy.damaged", "vault") in operator.store_findings()
     assert operator.scope.state.catalog.newest.is_verified

@@ -1,7 +1,4 @@
-"""What a scrape says is what the store and the members say.
-
-A row of SCRAPES gives orders to an OperatorHarness, and names series with their values; None: there is no such series.
-"""
+"""The operator's metrics reflect the state of the store and the members."""
 
 from __future__ import annotations
 
@@ -14,184 +11,243 @@ import pytest
 from prometheus_client import generate_latest
 
 from builders.command_line import CommandLine
-from builders.operator import OperatorHarness, scrape
+from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import ObjectivesSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.changes.recording import RecordingSettings, RecordingState
+from etcd_dr.domain.readiness.verdict import ReadinessSeverity
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from fakes.clock import MORNING
 from fakes.codec import FakeEncoder
-from rows import bend, rows
 from tools.metrics_page import PAGE, render_page
 
 CHART = Path(__file__).parents[2] / "charts" / "etcd-dr" / "files"
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> OperatorHarness:
+def operator(tmp_path: Path) -> OperatorHarness:
     return OperatorHarness(tmp_path, keys=100)
 
 
-STORE_GONE = "controller.refresh; store.faults.is_gone=True; controller.refresh"
-SCRAPES = {
-    "a proven snapshot is a restorable point": (
-        "look_at_schedule",
-        {
-            "restorable_points": 1,
-            "newest_restorable_timestamp_seconds": MORNING.timestamp(),
-            "last_success_timestamp_seconds kind=full": MORNING.timestamp(),
-            "snapshots level=consistent": 1,
-            "hashkv_match": 1,
-            "live_keys": 100,
-            "schedule_interval_seconds": 3600,
-            "recoverable answer=unknown": 0,
-        },
-    ),
-    "an empty store says zero, since an alert on a missing series never fires": (
-        "controller.refresh",
-        {"last_success_timestamp_seconds kind=full": 0, "restorable_points": 0},
-    ),
-    "one answer holds, and its reasons are named": (
-        "controller.refresh",
-        {"recoverable answer=no": 1, "recoverable answer=yes": 0}
-        | {"recoverable_reason code=snapshot.none weight=obstacle": 1},
-    ),
-    "time alone makes a reading old": ("look_at_schedule then_seconds=7200", {"recoverable answer=unknown": 1}),
-    "no snapshot, no estimate": ("", {"recovery_estimate_seconds basis=estimate": None}),
-    "failed runs are counted": (
-        "stop_etcd; look_at_schedule 3",
-        {"snapshot_total result=failure": 3, "snapshot_failures_in_a_row": 3},
-    ),
-    "a good run ends the row of failures": (
-        "stop_etcd; look_at_schedule; start_etcd; look_at_schedule",
-        {"snapshot_total result=success": 1, "snapshot_failures_in_a_row": 0},
-    ),
-    "a lost member shows": (
-        "cluster.m3.stop; controller.check_health",
-        {"member_up member=m3 role=voter": 0, "quorum_verdict verdict=held-without-tolerance": 1}
-        | {"healthy_voters": 2, "fault_tolerance": 0},
-    ),
-    "a store that cannot be read fails a task, and health knows it": (
-        f"{STORE_GONE}; controller.check_health",
-        {"job_failing task=catalogue": 1, "finding code=store.unreachable severity=warning member=": 1},
-    ),
-    "a task says so when it goes well again": (
-        f"{STORE_GONE}; store.faults.is_gone=False; controller.refresh",
-        {"job_failing task=catalogue": 0},
-    ),
-}
-
-
-@rows("orders, shown", SCRAPES)
-def test_scrape_shows(world: OperatorHarness, orders: str, shown: dict[str, float | None]) -> None:
-    assert scrape(bend(world, orders).scope, shown) == shown
-
-
-def test_damage_found_by_reverification_takes_the_point_away(world: OperatorHarness) -> None:
-    world.look_at_schedule(then_seconds=86_400)
-    world.store.flip_bit(world.layout.data(world.catalog.snapshots[0].id), offset=1000)
-
-    world.controller.reverify()
-
-    shown = {"restorable_points": 0, "catalog_corrupt_objects": 1, "verification_total result=damaged": 1}
-    assert scrape(world.scope, shown) == shown
-
-
-def test_snapshot_that_differs_from_live_members_is_counted_as_unproven(world: OperatorHarness) -> None:
-    world.cluster.hash_of = lambda revision, compact_revision: 7
-
-    world.look_at_schedule()
-
-    shown = {"snapshot_total result=unproven": 1, "hashkv_match": 0, "restorable_points": 0}
-    assert scrape(world.scope, shown) == shown
-
-
-def counted(world: OperatorHarness) -> dict[str, float]:
-    """Return every series of a counter or a histogram, as a scrape names it."""
-    lines = generate_latest(world.metrics.registry).decode().splitlines()
+def counter_values(operator: OperatorHarness) -> dict[str, float]:
+    """Return the value of every counter and histogram series, keyed by its name and labels."""
+    lines = generate_latest(operator.metrics.registry).decode().splitlines()
     series = (line.rpartition(" ") for line in lines if re.match(r"etcd_dr_\w+_(total|bucket|count|sum)\b", line))
     return {name: float(value) for name, _, value in series}
 
 
-def test_counters_begin_at_zero_and_what_goes_well_adds_no_series(world: OperatorHarness) -> None:
-    """`increase()` of a series that appears with its first failure is 0, and so nobody would see that failure."""
-    results = {
-        "snapshot": ("success", "unproven", "failure"),
-        "verification": ("sound", "damaged"),
-        "drill": ("passed", "failed", "inconclusive"),
-        "retention": ("removed", "refused"),
+def test_verified_snapshot_is_a_restorable_point(operator: OperatorHarness) -> None:
+    operator.check_schedule()
+
+    assert operator.metric("etcd_dr_restorable_points") == 1
+    assert operator.metric("etcd_dr_newest_restorable_timestamp_seconds") == MORNING.timestamp()
+    assert operator.metric("etcd_dr_last_success_timestamp_seconds", kind="full") == MORNING.timestamp()
+    assert operator.metric("etcd_dr_snapshots", level="consistent") == 1
+    assert operator.metric("etcd_dr_hashkv_match") == 1
+    assert operator.metric("etcd_dr_live_keys") == 100
+    assert operator.metric("etcd_dr_schedule_interval_seconds") == 3600
+    assert operator.metric("etcd_dr_recoverable", answer="unknown") == 0
+
+
+def test_empty_store_is_reported_as_zero(operator: OperatorHarness) -> None:
+    """An alert on a missing series would never fire."""
+    operator.controller.refresh()
+
+    assert operator.metric("etcd_dr_last_success_timestamp_seconds", kind="full") == 0
+    assert operator.metric("etcd_dr_restorable_points") == 0
+
+
+def test_reports_why_the_cluster_is_not_recoverable(operator: OperatorHarness) -> None:
+    operator.controller.refresh()
+
+    assert operator.metric("etcd_dr_recoverable", answer="no") == 1
+    assert operator.metric("etcd_dr_recoverable", answer="yes") == 0
+    assert operator.metric("etcd_dr_recoverable_reason", code="snapshot.none", weight="obstacle") == 1
+
+
+def test_recoverability_is_unknown_if_the_catalog_is_outdated(operator: OperatorHarness) -> None:
+    operator.check_schedule()
+
+    operator.clock.advance(7200)
+
+    assert operator.metric("etcd_dr_recoverable", answer="unknown") == 1
+
+
+def test_omits_the_recovery_estimate_without_a_snapshot(operator: OperatorHarness) -> None:
+    assert operator.metric("etcd_dr_recovery_estimate_seconds", basis="estimate") is None
+
+
+def test_counts_failed_snapshots(operator: OperatorHarness) -> None:
+    operator.stop_etcd()
+
+    operator.check_schedule(times=3)
+
+    assert operator.metric("etcd_dr_snapshot_total", result="failure") == 3
+    assert operator.metric("etcd_dr_snapshot_failures_in_a_row") == 3
+
+
+def test_successful_snapshot_resets_the_consecutive_failures(operator: OperatorHarness) -> None:
+    operator.stop_etcd()
+    operator.check_schedule()
+
+    operator.start_etcd()
+    operator.check_schedule()
+
+    assert operator.metric("etcd_dr_snapshot_total", result="success") == 1
+    assert operator.metric("etcd_dr_snapshot_failures_in_a_row") == 0
+
+
+def test_reports_a_stopped_member(operator: OperatorHarness) -> None:
+    operator.cluster["m3"].stop()
+
+    operator.controller.check_health()
+
+    assert operator.metric("etcd_dr_member_up", member="m3", role="voter") == 0
+    assert operator.metric("etcd_dr_quorum_verdict", verdict="held-without-tolerance") == 1
+    assert operator.metric("etcd_dr_healthy_voters") == 2
+    assert operator.metric("etcd_dr_fault_tolerance") == 0
+
+
+def test_unreachable_store_fails_the_catalog_job_and_raises_a_finding(operator: OperatorHarness) -> None:
+    operator.controller.refresh()
+    operator.store.faults.is_gone = True
+
+    operator.controller.refresh()
+    operator.controller.check_health()
+
+    assert operator.metric("etcd_dr_job_failing", task="catalogue") == 1
+    assert operator.metric("etcd_dr_finding", code="store.unreachable", severity="warning", member="") == 1
+
+
+def test_successful_run_clears_a_job_failure(operator: OperatorHarness) -> None:
+    operator.controller.refresh()
+    operator.store.faults.is_gone = True
+    operator.controller.refresh()
+
+    operator.store.faults.is_gone = False
+    operator.controller.refresh()
+
+    assert operator.metric("etcd_dr_job_failing", task="catalogue") == 0
+
+
+def test_snapshot_that_fails_reverification_is_no_longer_restorable(operator: OperatorHarness) -> None:
+    operator.check_schedule(then_advance_seconds=86_400)
+    operator.store.flip_bit(operator.layout.data(operator.catalog.snapshots[0].id), offset=1000)
+
+    operator.controller.reverify()
+
+    assert operator.metric("etcd_dr_restorable_points") == 0
+    assert operator.metric("etcd_dr_catalog_corrupt_objects") == 1
+    assert operator.metric("etcd_dr_verification_total", result="damaged") == 1
+
+
+def test_snapshot_that_differs_from_the_live_members_counts_as_unverified(operator: OperatorHarness) -> None:
+    operator.cluster.hash_of = lambda revision, compact_revision: 7
+
+    operator.check_schedule()
+
+    assert operator.metric("etcd_dr_snapshot_total", result="unproven") == 1
+    assert operator.metric("etcd_dr_hashkv_match") == 0
+    assert operator.metric("etcd_dr_restorable_points") == 0
+
+
+def test_counters_start_at_zero_and_successful_jobs_add_no_series(operator: OperatorHarness) -> None:
+    """If a series first appeared with a failure, `increase()` would return 0 and hide that failure."""
+    results_by_counter = {
+        "etcd_dr_snapshot_total": ("success", "unproven", "failure"),
+        "etcd_dr_verification_total": ("sound", "damaged"),
+        "etcd_dr_drill_total": ("passed", "failed", "inconclusive"),
+        "etcd_dr_retention_total": ("removed", "refused"),
     }
-    named = [f"{name}_total result={result}" for name, each in results.items() for result in each]
-    named += ["snapshot_duration_seconds_count", "snapshot_stored_bytes_total"]
-    assert scrape(world.scope, named) == dict.fromkeys(named, 0)
-    before = counted(world)
+    for name, results in results_by_counter.items():
+        for result in results:
+            assert operator.metric(name, result=result) == 0
+    assert operator.metric("etcd_dr_snapshot_duration_seconds_count") == 0
+    assert operator.metric("etcd_dr_snapshot_stored_bytes_total") == 0
+    before = counter_values(operator)
+    assert sum(before.values()) == 0
 
-    after = counted(bend(world, "look_at_schedule then_seconds=86400; controller.reverify"))
+    operator.check_schedule(then_advance_seconds=86_400)
+    operator.controller.reverify()
 
+    after = counter_values(operator)
     assert after.keys() == before.keys()
-    assert sum(after.values()) > sum(before.values()) == 0
+    assert sum(after.values()) > 0
 
 
-def test_what_alerts_and_dashboards_count_is_there_from_the_start(world: OperatorHarness) -> None:
-    """All but errors by code, of which there are too many; the dashboards ask for those in another way."""
-    world.metrics.initialize(receiver="oncall")
+def test_counters_used_by_alerts_and_dashboards_exist_at_startup(operator: OperatorHarness) -> None:
+    """There are too many error codes to initialize, so the dashboards use a different query for job errors."""
+    operator.metrics.initialize(receiver="oncall")
     files = [file.read_text() for file in CHART.rglob("*") if file.suffix in (".yaml", ".json")]
-    asked = {name for text in files for name in re.findall(r"(?:increase|rate)\((etcd_dr_\w+)", text)}
+    queried = {name for text in files for name in re.findall(r"(?:increase|rate)\((etcd_dr_\w+)", text)}
 
-    missing = asked - {series.partition("{")[0] for series in counted(world)}
+    missing = queried - {series.partition("{")[0] for series in counter_values(operator)}
 
-    assert len(asked) > 8
+    assert len(queried) > 8
     assert missing == {"etcd_dr_job_errors_total"}
 
 
-def test_every_metric_is_documented_and_every_documented_metric_exists(world: OperatorHarness) -> None:
-    """docs/reference/metrics.md is what people write alerts from."""
-    world.configure(objectives=ObjectivesSection(rpo=timedelta(hours=2), rto=timedelta(minutes=15)))
-    Counters(world.metrics.registry, REQUEST_COUNTERS)
-    bend(world, "cluster.raise_alarm m1 NOSPACE; look_at_schedule then_seconds=60; controller.check_health")
+def test_every_metric_is_documented_and_every_documented_metric_exists(operator: OperatorHarness) -> None:
+    """Users write their alerts based on docs/reference/metrics.md."""
+    operator.configure(objectives=ObjectivesSection(rpo=timedelta(hours=2), rto=timedelta(minutes=15)))
+    Counters(operator.metrics.registry, REQUEST_COUNTERS)
+    operator.cluster.raise_alarm("m1", "NOSPACE")
+    operator.check_schedule(then_advance_seconds=60)
+    operator.controller.check_health()
     suffixes = {"counter": "_total", "info": "_info"}
 
-    exposed = {family.name + suffixes.get(family.type, "") for family in world.metrics.registry.collect()}
+    exposed = {family.name + suffixes.get(family.type, "") for family in operator.metrics.registry.collect()}
 
     assert exposed == set(re.findall(r"^\| `(etcd_dr_\w+)", render_page(), flags=re.MULTILINE))
-    assert b"etcd_dr_build_info" in generate_latest(world.metrics.registry)
-    assert PAGE.read_text(encoding="utf-8") == render_page(), "write it anew: make pages"
+    assert b"etcd_dr_build_info" in generate_latest(operator.metrics.registry)
+    assert PAGE.read_text(encoding="utf-8") == render_page(), "regenerate the page: make pages"
 
 
-def test_estimate_and_what_is_recorded_are_shown(world: OperatorHarness) -> None:
-    [taken], state = bend(world, "look_at_schedule").catalog.snapshots, world.scope.state
-    until, revision = MORNING + timedelta(seconds=5), taken.manifest.database.revision + 2
-    estimate = state.readiness(MORNING).estimate
-    assert (
-        world.value("etcd_dr_recovery_estimate_seconds", cluster="prod", store="main", basis="estimate")
-        == estimate.seconds
+def test_reports_the_recovery_estimate(operator: OperatorHarness) -> None:
+    operator.check_schedule()
+
+    seconds = operator.metric("etcd_dr_recovery_estimate_seconds", cluster="prod", store="main", basis="estimate")
+
+    assert seconds == operator.scope.state.readiness(MORNING).estimate.seconds
+
+
+def test_reports_the_state_of_the_change_recording(operator: OperatorHarness) -> None:
+    operator.check_schedule()
+    [snapshot] = operator.catalog.snapshots
+    until = MORNING + timedelta(seconds=5)
+    revision = snapshot.manifest.database.revision + 2
+
+    operator.scope.update(
+        terms=replace(operator.scope.state.terms, changes=RecordingSettings(is_enabled=True)),
+        recording=RecordingState(covered_until=until, revision=revision, waiting_bytes=7, recording_id=snapshot.id),
     )
 
-    world.scope.update(
-        terms=replace(state.terms, changes=RecordingSettings(is_enabled=True)),
-        recording=RecordingState(covered_until=until, revision=revision, waiting_bytes=7, recording_id=taken.id),
-    )
-
-    shown = {"changes_waiting_bytes": 7, "changes_recording": 1}
-    assert scrape(world.scope, shown) == shown
-    assert world.metric("changes_covered_until_timestamp_seconds") == until.timestamp()
+    assert operator.metric("etcd_dr_changes_waiting_bytes") == 7
+    assert operator.metric("etcd_dr_changes_recording") == 1
+    assert operator.metric("etcd_dr_changes_covered_until_timestamp_seconds") == until.timestamp()
 
 
-def test_two_keys_are_a_note_and_an_identity_that_does_not_fit_is_told_once_it_is_there(world: OperatorHarness) -> None:
-    """The file is read with each catalogue, so a Secret that changed needs no restart."""
+def test_warns_about_a_wrong_identity_as_soon_as_its_file_exists(operator: OperatorHarness) -> None:
+    """The file is read together with the catalog, so a changed Secret does not require a restart."""
 
-    def keys_said() -> dict[str, str]:
-        world.scope.read_catalog()
-        reasons = world.scope.state.readiness(world.clock.now()).reasons
-        return {r.code: r.severity.value for r in reasons if r.code.startswith("key.") and "tried" not in r.code}
+    def key_reasons() -> dict[str, ReadinessSeverity]:
+        operator.scope.read_catalog()
+        reasons = operator.scope.state.readiness(operator.clock.now()).reasons
+        return {
+            reason.code: reason.severity
+            for reason in reasons
+            if reason.code.startswith("key.") and "tried" not in reason.code
+        }
 
-    world.take()
-    world.encoder = FakeEncoder(recipients=("age1bob",))
-    bend(world, "clock.advance 3600; take")
-    assert keys_said() == {"key.of_older": "note"}
-    world.configure(encryption=EncryptionSection(identity_files=(world.directory / "key",)))
-    assert keys_said() == {"key.of_older": "note"}
+    identity_file = operator.directory / "key"
+    operator.take()
+    operator.encoder = FakeEncoder(recipients=("age1bob",))
+    operator.clock.advance(3600)
+    operator.take()
+    assert key_reasons() == {"key.of_older": ReadinessSeverity.NOTE}
+    operator.configure(encryption=EncryptionSection(identity_files=(identity_file,)))
+    assert key_reasons() == {"key.of_older": ReadinessSeverity.NOTE}
 
-    assert CommandLine(world.directory)("keygen", "--to", world.directory / "key").status == 0
+    assert CommandLine(operator.directory)("keygen", "--to", identity_file).status == 0
 
-    assert keys_said() == {"key.not_at_hand": "reservation", "key.of_older": "note"}
+    assert key_reasons() == {"key.not_at_hand": ReadinessSeverity.WARNING, "key.of_older": ReadinessSeverity.NOTE}

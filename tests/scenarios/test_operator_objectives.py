@@ -1,4 +1,4 @@
-"""An objective is at risk before it is broken, and met again afterwards: in the report and in metrics."""
+"""The status of the recovery point objective (RPO) in the operator's health report and metrics."""
 
 from __future__ import annotations
 
@@ -7,69 +7,113 @@ from pathlib import Path
 
 import pytest
 
-from builders.operator import OperatorHarness, scrape
+from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import ObjectivesSection
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.operator.notifications import collect_conditions
-from rows import bend
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> OperatorHarness:
-    """An hourly schedule and an RPO of 90 minutes; one proven snapshot."""
-    world = OperatorHarness(tmp_path, keys=30)
-    world.configure(objectives=ObjectivesSection(rpo=timedelta(minutes=90), rpo_share=0.7, window=timedelta(hours=4)))
-    return bend(world, "look_at_schedule")
+def operator(tmp_path: Path) -> OperatorHarness:
+    """Return an operator with an hourly schedule, an RPO of 90 minutes and one verified snapshot."""
+    operator = OperatorHarness(tmp_path, keys=30)
+    operator.configure(
+        objectives=ObjectivesSection(rpo=timedelta(minutes=90), rpo_share=0.7, window=timedelta(hours=4))
+    )
+    operator.check_schedule()
+    return operator
 
 
-def after(world: OperatorHarness, minutes: int, *, is_store_gone: bool = False) -> tuple[str, ...]:
-    """Let time pass, with a look every ten minutes; return the RPO's status in metrics, and its findings."""
-    world.store.faults.is_gone = is_store_gone
+def run_for(operator: OperatorHarness, *, minutes: int) -> None:
+    """Advance the clock, and check the schedule and the cluster's health every ten minutes."""
     for _ in range(minutes // 10):
-        bend(world, "clock.advance 600; look_at_schedule; controller.check_health")
-    shown = scrape(world.scope, [f"objective_status objective=rpo status={s}" for s in ("met", "at-risk", "broken")])
-    found = [each.code for each in world.scope.state.report.findings if each.code.startswith("objective.")]
-    return (*(series.rpartition("=")[2] for series, value in shown.items() if value == 1), *found)
+        operator.clock.advance(600)
+        operator.check_schedule()
+        operator.controller.check_health()
 
 
-def test_objective_is_met_while_snapshots_come(world: OperatorHarness) -> None:
-    assert after(world, 110) == ("met",)
-
-    shown = {"rpo_seconds": 50 * 60, "rpo_projected_seconds": 3600, "rpo_budget_left_ratio": 1}
-    assert scrape(world.scope, shown) == shown
-
-
-def test_failing_runs_are_told_before_the_objective_is_broken_and_when_it_is(world: OperatorHarness) -> None:
-    """The store hangs from the first hour on: at risk after 72 minutes, broken after 90, met again when it is back."""
-    assert after(world, 50) == ("met",)
-    assert after(world, 30, is_store_gone=True) == ("at-risk", "objective.rpo_at_risk")
-    assert after(world, 20, is_store_gone=True) == ("broken", "objective.rpo_broken")
-    assert world.scope.state.report.by_code("objective.rpo_broken")[0].severity is Severity.CRITICAL
-    assert after(world, 20) == ("met",)
+def rpo_status(operator: OperatorHarness) -> str:
+    """Return the only status whose series is 1."""
+    [active_status] = [
+        status
+        for status in ("met", "at-risk", "broken")
+        if operator.metric("etcd_dr_objective_status", objective="rpo", status=status) == 1
+    ]
+    return active_status
 
 
-def test_breach_costs_the_budget_also_in_a_process_that_was_not_there(world: OperatorHarness) -> None:
-    after(world, 170, is_store_gone=True)
-    after(world, 10)
-
-    world.restart()
-
-    assert after(world, 10) == ("met", "objective.rpo_budget_spent")
-    assert world.metric("rpo_worst_seconds") == 180 * 60
-    assert world.metric("rpo_budget_left_ratio") < 0
+def objective_findings(operator: OperatorHarness) -> list[str]:
+    return [finding.code for finding in operator.scope.state.report.findings if finding.code.startswith("objective.")]
 
 
-@pytest.mark.parametrize("meanwhile", ["restart", ""], ids=["a new process", "a machine that slept"])
-def test_first_look_after_a_weekend_off_wakes_nobody(world: OperatorHarness, meanwhile: str) -> None:
-    """The first snapshot is on its way; where none has come after a quarter of an hour, people hear of it."""
-    after(world, 20)
-    bend(world, f"clock.advance {3 * 86_400}; {meanwhile}; controller.refresh")
-    of_age, told = {"snapshot.stale", "objective.rpo_broken"}, []
+def test_rpo_is_met_while_snapshots_succeed(operator: OperatorHarness) -> None:
+    run_for(operator, minutes=110)
+
+    assert rpo_status(operator) == "met"
+    assert objective_findings(operator) == []
+    assert operator.metric("etcd_dr_rpo_seconds") == 50 * 60
+    assert operator.metric("etcd_dr_rpo_projected_seconds") == 3600
+    assert operator.metric("etcd_dr_rpo_budget_left_ratio") == 1
+
+
+def test_store_outage_puts_the_rpo_at_risk_before_violating_it(operator: OperatorHarness) -> None:
+    """The RPO is at risk 72 minutes after the last snapshot, and violated after 90 minutes."""
+    run_for(operator, minutes=50)
+    assert rpo_status(operator) == "met"
+    assert objective_findings(operator) == []
+
+    operator.store.faults.is_gone = True
+    run_for(operator, minutes=30)
+    assert rpo_status(operator) == "at-risk"
+    assert objective_findings(operator) == ["objective.rpo_at_risk"]
+
+    run_for(operator, minutes=20)
+    assert rpo_status(operator) == "broken"
+    assert objective_findings(operator) == ["objective.rpo_broken"]
+    assert operator.scope.state.report.by_code("objective.rpo_broken")[0].severity is Severity.CRITICAL
+
+    operator.store.faults.is_gone = False
+    run_for(operator, minutes=20)
+    assert rpo_status(operator) == "met"
+    assert objective_findings(operator) == []
+
+
+def test_violation_still_counts_against_the_budget_after_a_restart(operator: OperatorHarness) -> None:
+    operator.store.faults.is_gone = True
+    run_for(operator, minutes=170)
+    operator.store.faults.is_gone = False
+    run_for(operator, minutes=10)
+
+    operator.restart()
+    run_for(operator, minutes=10)
+
+    assert rpo_status(operator) == "met"
+    assert objective_findings(operator) == ["objective.rpo_budget_spent"]
+    assert operator.metric("etcd_dr_rpo_worst_seconds") == 180 * 60
+    assert operator.metric("etcd_dr_rpo_budget_left_ratio") < 0
+
+
+@pytest.mark.parametrize(
+    "is_restarted", [pytest.param(True, id="new process"), pytest.param(False, id="suspended machine")]
+)
+def test_snapshot_age_notifications_are_delayed_after_a_long_downtime(
+    operator: OperatorHarness, is_restarted: bool
+) -> None:
+    """The operator has 15 minutes to take its first snapshot."""
+    run_for(operator, minutes=20)
+    operator.clock.advance(3 * 86_400)
+    if is_restarted:
+        operator.restart()
+    operator.controller.refresh()
+    codes_per_check = []
 
     for _ in range(5):
-        state = bend(world, "controller.check_health; clock.advance 240").scope.state
-        told.append(
-            {each.code for each in collect_conditions(state.report, is_catching_up=state.is_catching_up)} & of_age
-        )
+        operator.controller.check_health()
+        operator.clock.advance(240)
+        state = operator.scope.state
+        conditions = collect_conditions(state.report, is_catching_up=state.is_catching_up)
+        codes_per_check.append({condition.code for condition in conditions})
 
-    assert (told[0], told[-1]) == (set(), of_age)
+    age_codes = {"snapshot.stale", "objective.rpo_broken"}
+    assert age_codes.isdisjoint(codes_per_check[0])
+    assert age_codes <= codes_per_check[-1]

@@ -1,155 +1,187 @@
-"""Somebody recovers a cluster from elsewhere, and the operator sees how it goes: on the board and in metrics."""
+"""The operator reports the progress of a recovery that runs on another machine."""
 
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
+from prometheus_client import generate_latest
 
 from builders.operator import OperatorHarness
 from builders.recovery import ALICE, RecoveryHarness
 from etcd_dr.domain.operator.notifications import collect_conditions
-from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.journal.lock import acquire_lock
 
 
-class WatchingWorld(OperatorHarness):
-    """An operator that shares store and time with the recoveries of `elsewhere`."""
-
-    def __init__(self, directory: Path) -> None:
-        for place in ("elsewhere", "here"):
-            (directory / place).mkdir()
-        self.elsewhere = RecoveryHarness(directory / "elsewhere")
-        super().__init__(directory / "here", keys=10)
-        self.store, self.clock = self.elsewhere.store, self.elsewhere.clock
-        self.restart()
-
-    def fail(self) -> Plan:
-        """Begin a recovery whose second node cannot be reached when data is placed."""
-        self.elsewhere.stop_at("place_data")
-        return self.elsewhere.plan
-
-    def seen(self) -> MonitoredRecovery | None:
-        self.controller.refresh()
-        answer = self.board.of("prod").recovery
-        assert answer.failure is None
-        return answer.value
-
-    def state(self, plan: Plan, name: str) -> float | None:
-        return self.value("etcd_dr_recovery_state", cluster="prod", recovery=plan.recovery_id, state=name)
-
-    def journal_reads(self) -> list[str]:
-        return [key for call, key in self.store.calls if call == "get" and "/journal/" in key]
+@pytest.fixture
+def operator(recovery: RecoveryHarness, tmp_path_factory: pytest.TempPathFactory) -> OperatorHarness:
+    """Return an operator that shares only its store and its clock with `recovery`."""
+    operator = OperatorHarness(tmp_path_factory.mktemp("operator"), keys=10)
+    operator.store = recovery.store
+    operator.clock = recovery.clock
+    operator.restart()
+    return operator
 
 
-def test_where_nobody_recovers_there_is_nothing_and_two_requests(world: WatchingWorld) -> None:
-    """Fifty clusters are read every five minutes."""
-    world.store.calls.clear()
-
-    assert world.seen() is None
-    asked = [(call, key) for call, key in world.store.calls if "recoveries" in key]
-    assert len(asked) == 2
-    assert world.metrics.registry.get_sample_value("etcd_dr_recovery_state") is None
+@pytest.fixture
+def failed_plan(recovery: RecoveryHarness) -> Plan:
+    """Run a recovery that fails to place the data on its second node, and return its plan."""
+    recovery.stop_at("place_data")
+    return recovery.plan
 
 
-def test_failed_step_is_told_until_somebody_goes_on(world: WatchingWorld) -> None:
-    """In metrics for an alert, and as a message with the ways on and back."""
-    plan = world.fail()
-
-    found = world.seen()
-
-    assert found is not None
-    assert found.state is MonitoredRecoveryState.FAILED
-    assert (world.state(plan, "failed"), world.state(plan, "running")) == (1, 0)
-    written = world.value("etcd_dr_recovery_step_started_timestamp_seconds", cluster="prod", recovery=plan.recovery_id)
-    assert written == found.changed_at.timestamp()
-    [condition] = collect_conditions(recovery=found)
-    assert condition.code == "recovery.failed"
-    assert f"etcd-dr recover resume {plan.recovery_id}" in condition.next_step
-    assert f"etcd-dr recover abort {plan.recovery_id}" in condition.next_step
-
-    world.elsewhere.resume()
-
-    assert world.seen() is not None
-    assert (world.state(plan, "failed"), world.state(plan, "finished")) == (0, 1)
+def refresh_status(operator: OperatorHarness) -> MonitoredRecovery | None:
+    """Make the operator read the store, and return the recovery that it reports."""
+    operator.controller.refresh()
+    result = operator.scope.state.recovery
+    assert result.failure is None
+    return result.value
 
 
-def test_recovery_is_seen_under_way_and_told_for_a_day_after_its_end_without_being_read_again(
-    world: WatchingWorld,
+def state_metric(operator: OperatorHarness, plan: Plan, *, state: str) -> float | None:
+    return operator.metric("etcd_dr_recovery_state", cluster="prod", recovery=plan.recovery_id, state=state)
+
+
+def journal_reads(operator: OperatorHarness) -> list[str]:
+    return [key for operation, key in operator.store.calls if operation == "get" and "/journal/" in key]
+
+
+def assert_only_the_recovery_is_damaged(operator: OperatorHarness) -> None:
+    assert refresh_status(operator).state is MonitoredRecoveryState.DAMAGED
+    assert len(operator.scope.state.catalog.snapshots) == 1
+
+
+def test_needs_two_store_requests_if_there_is_no_recovery(operator: OperatorHarness) -> None:
+    """An operator may read the stores of fifty clusters every five minutes."""
+    operator.store.calls.clear()
+
+    status = refresh_status(operator)
+
+    assert status is None
+    assert len([key for _, key in operator.store.calls if "recoveries" in key]) == 2
+    assert b"etcd_dr_recovery_state{" not in generate_latest(operator.metrics.registry)
+
+
+def test_reports_a_failed_recovery_until_it_is_resumed(
+    operator: OperatorHarness, recovery: RecoveryHarness, failed_plan: Plan
 ) -> None:
-    plan, seen = world.elsewhere.plan, []
-    world.elsewhere.run(on_entry=lambda entry: seen.append(world.seen()) if entry.kind is EntryKind.BEGUN else None)
-    first = world.seen()
-    world.store.calls.clear()
+    recovery_id = failed_plan.recovery_id
 
-    assert [each and (each.recovery_id, each.state, each.by) for each in seen] == [(plan.recovery_id, "running", ALICE)]
-    assert first is not None
-    assert (world.seen(), world.journal_reads()) == (first, [])
-    world.clock.advance(timedelta(days=1, minutes=1).total_seconds())
-    assert (world.seen(), world.state(plan, "finished")) == (None, None)
+    status = refresh_status(operator)
 
+    assert status.state is MonitoredRecoveryState.FAILED
+    assert state_metric(operator, failed_plan, state="failed") == 1
+    assert state_metric(operator, failed_plan, state="running") == 0
+    started_at = operator.metric(
+        "etcd_dr_recovery_step_started_timestamp_seconds", cluster="prod", recovery=recovery_id
+    )
+    assert started_at == status.changed_at.timestamp()
+    [condition] = collect_conditions(recovery=status)
+    assert condition.code == "recovery.failed"
+    assert f"etcd-dr recover resume {recovery_id}" in condition.next_step
+    assert f"etcd-dr recover abort {recovery_id}" in condition.next_step
 
-def test_only_new_entries_are_read_and_what_was_seen_does_not_outlive_the_store(world: WatchingWorld) -> None:
-    plan = world.fail()
-    world.seen()
-    before = len(world.elsewhere.journal)
-    world.elsewhere.abort()
-    added = len(world.elsewhere.journal) - before
-    world.store.calls.clear()
+    recovery.resume()
 
-    found = world.seen()
-
-    assert (found and found.state) is MonitoredRecoveryState.ABORTED
-    assert len(world.journal_reads()) == added
-
-    world.store.faults.is_gone = True
-    world.controller.refresh()
-    assert world.state(plan, "aborted") is None
+    assert refresh_status(operator) is not None
+    assert state_metric(operator, failed_plan, state="failed") == 0
+    assert state_metric(operator, failed_plan, state="finished") == 1
 
 
-def test_lock_that_somebody_left_behind_is_seen(world: WatchingWorld) -> None:
-    """Killed between the lock and the plan: nobody else could begin."""
-    since = world.clock.now()
+def test_reports_a_running_recovery_and_caches_its_result_for_a_day(
+    operator: OperatorHarness, recovery: RecoveryHarness
+) -> None:
+    plan = recovery.plan
+    statuses = []
+
+    def refresh_at_start(entry: JournalEntry) -> None:
+        if entry.kind is EntryKind.BEGUN:
+            statuses.append(refresh_status(operator))
+
+    recovery.run(on_entry=refresh_at_start)
+
+    [running] = statuses
+    assert running.recovery_id == plan.recovery_id
+    assert running.state is MonitoredRecoveryState.RUNNING
+    assert running.by == ALICE
+
+    finished = refresh_status(operator)
+    operator.store.calls.clear()
+
+    assert finished is not None
+    assert refresh_status(operator) == finished
+    assert journal_reads(operator) == []
+
+    operator.clock.advance(timedelta(days=1, minutes=1).total_seconds())
+
+    assert refresh_status(operator) is None
+    assert state_metric(operator, plan, state="finished") is None
+
+
+def test_reads_only_new_entries_and_drops_the_status_in_a_store_outage(
+    operator: OperatorHarness, recovery: RecoveryHarness, failed_plan: Plan
+) -> None:
+    refresh_status(operator)
+    entries_before = len(recovery.journal)
+    recovery.abort()
+    new_entries = len(recovery.journal) - entries_before
+    operator.store.calls.clear()
+
+    status = refresh_status(operator)
+
+    assert status.state is MonitoredRecoveryState.ABORTED
+    assert len(journal_reads(operator)) == new_entries
+
+    operator.store.faults.is_gone = True
+    operator.controller.refresh()
+
+    assert state_metric(operator, failed_plan, state="aborted") is None
+
+
+def test_reports_an_abandoned_lock(operator: OperatorHarness) -> None:
+    """A process that is killed between writing the lock and the plan blocks all other recoveries."""
+    since = operator.clock.now()
     lock = RecoveryLock(recovery_id="20260820T040100Z-000000000009", by="bob@office", place="/state", since=since)
-    acquire_lock(world.archive, lock)
-    world.clock.advance(3600)
+    acquire_lock(operator.archive, lock)
+    operator.clock.advance(3600)
 
-    found = world.seen()
+    status = refresh_status(operator)
 
-    assert found is not None
-    assert (found.state, found.changed_at, found.by) == (MonitoredRecoveryState.LOCKED, since, "bob@office")
-
-
-@pytest.mark.parametrize("damage", ["an entry does not parse", "an entry is gone", "the lock does not parse"])
-def test_damage_is_a_value_and_hides_no_snapshot(world: WatchingWorld, damage: str) -> None:
-    """Whoever reads the store trusts nothing in it, and the catalogue stays whole."""
-    plan = world.fail()
-    folder = f"{world.layout.recoveries}{plan.recovery_id}/journal/"
-    if damage == "an entry is gone":
-        world.store.lose(f"{folder}000002.json")
-    else:
-        key = f"{folder}000002.json" if "entry" in damage else f"{world.layout.recoveries}lock.json"
-        world.store.put(key, b'{"version": 1}', if_absent=False)
-
-    found = world.seen()
-
-    assert (found and found.state) is MonitoredRecoveryState.DAMAGED
-    catalog = world.board.of("prod").catalog
-    assert catalog is not None
-    assert len(catalog.snapshots) == 1
+    assert status.state is MonitoredRecoveryState.LOCKED
+    assert status.changed_at == since
+    assert status.by == "bob@office"
 
 
-def test_right_to_the_snapshots_alone_is_enough(world: WatchingWorld) -> None:
-    """Recoveries that may not be read are no reason to know nothing of the snapshots."""
-    world.store.fail("list_folders", StoreDenied("no right to list", subject="recoveries/"))
+def test_invalid_journal_entry_does_not_hide_the_snapshots(operator: OperatorHarness, failed_plan: Plan) -> None:
+    key = f"{operator.layout.recoveries}{failed_plan.recovery_id}/journal/000002.json"
+    operator.store.put(key, b'{"version": 1}', if_absent=False)
 
-    world.controller.refresh()
+    assert_only_the_recovery_is_damaged(operator)
 
-    state = world.board.of("prod")
+
+def test_missing_journal_entry_does_not_hide_the_snapshots(operator: OperatorHarness, failed_plan: Plan) -> None:
+    operator.store.lose(f"{operator.layout.recoveries}{failed_plan.recovery_id}/journal/000002.json")
+
+    assert_only_the_recovery_is_damaged(operator)
+
+
+@pytest.mark.usefixtures("failed_plan")
+def test_invalid_lock_does_not_hide_the_snapshots(operator: OperatorHarness) -> None:
+    operator.store.put(f"{operator.layout.recoveries}lock.json", b'{"version": 1}', if_absent=False)
+
+    assert_only_the_recovery_is_damaged(operator)
+
+
+def test_reads_the_catalog_without_permission_to_list_recoveries(operator: OperatorHarness) -> None:
+    operator.store.fail("list_folders", StoreDenied("access denied", subject="recoveries/"))
+
+    operator.controller.refresh()
+
+    state = operator.scope.state
     assert state.catalog is not None
     assert state.store_failure is None
     assert state.recovery.failure_code == StoreDenied.code

@@ -1,252 +1,512 @@
-"""Several replicas of the operator: one of them writes, a slot has one snapshot, and a silent API stops nothing.
-
-A row of SLOTS begins with `a` as the leader and `b` as its follower. It has orders for the ReplicaWorld, those for the
-middle of the first upload, who took the snapshots in which term, and what a replica says (or, with `!`, not).
-"""
+"""Several replicas take exactly one snapshot per slot, even during a failover or a Kubernetes API outage."""
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
 from threading import Event, Thread
+from typing import NamedTuple
 
 import pytest
 
-from builders.operator import scrape
+from builders.environment import FakeEnvironment
 from etcd_dr.errors import StoreUnreachable
 from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from etcd_dr.ports.operator import LeadershipMode
 from etcd_dr.workflows.snapshots.slots import CLAIM_RETENTION
 from fakes.object_store import FakeObjectStore
-from rows import bend, rows
-from scenarios.replica_world import LIFE, ReplicaWorld
+from scenarios.replicas import CLAIM_LIFETIME, Replica, ReplicaGroup
 
 pytestmark = pytest.mark.slow
-PAIR = "join a; pass_seconds 10; join b; pass_seconds 10"
-NO_API = "cut_off; pass_seconds 60"
-ASLEEP = "a.pause; pass_seconds 60"
+
+
+class TakenBy(NamedTuple):
+    """The replica that took a snapshot, and its lease term. The term is None in survival mode."""
+
+    replica: str
+    term: int | None
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> ReplicaWorld:
-    return bend(ReplicaWorld(tmp_path), PAIR)
+def env(tmp_path: Path) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, keys=400)
 
 
-SLOTS = {
-    "the leader alone takes the snapshot": ("b.look; a.look; b.look", "", "a1", ""),
-    "a stop in mid-upload leaves the slot to the follower": (
-        "a.look; a.stop; pass_seconds 5; b.look",
-        "a.cancellation.cancel SIGTERM",
-        "b2",
-        "",
-    ),
-    "a leader that wakes in mid-upload loses": ("a.look", f"{ASLEEP}; b.look", "b2", "a:slot.lost a:!snapshot.failed"),
-    "a silent API does not end a running snapshot": ("a.look; b.look", NO_API, "a1", "a:leadership.ended"),
-    "who sleeps over a slot for days commits nothing": (
-        "a.look",
-        f"a.pause; clock.advance {CLAIM_RETENTION.total_seconds() / 2 + 1}",
-        "",
-        "a:slot.lost",
-    ),
-    "the store keeps two apart that both want the slot": (
-        f"{NO_API}; a.look",
-        "b.look",
-        "a",
-        "b:slot.left_to_another b:!snapshot.member_chosen",
-    ),
-    "one that is cut off alone leaves the slot": (
-        "cut_off b; pass_seconds 60; a.look",
-        "b.look",
-        "a1",
-        "b:survival.begun",
-    ),
-    "a run that fails gives the slot to the other": (f"{NO_API}; stop_etcd; a.look; start_etcd; b.look", "", "b", ""),
-    "a leader that fails three times gives way": (
-        "stop_etcd; " + "a.look; pass_seconds 5; " * 3 + "start_etcd; pass_seconds 5; b.look; a.look",
-        "",
-        "b2",
-        "a:leadership.ended",
-    ),
-}
+@pytest.fixture
+def group(env: FakeEnvironment) -> ReplicaGroup:
+    return start_leader_and_standby(env)
 
 
-@rows("orders, in_mid_upload, taken, said", SLOTS)
-def test_slot_has_one_snapshot(world: ReplicaWorld, orders: str, in_mid_upload: str, taken: str, said: str) -> None:
-    world.in_mid_upload(in_mid_upload)
-
-    bend(world, orders)
-
-    assert world.taken == taken
-    assert folders(world) == {str(each.id) for each in world.catalog.snapshots}
-    for name, _, event in (word.partition(":") for word in said.split()):
-        assert bool(world[name].events.of(event.lstrip("!"))) is not event.startswith("!"), event
+@pytest.fixture
+def leader(group: ReplicaGroup) -> Replica:
+    """Return the replica that holds the lease at the start of the test."""
+    return group["a"]
 
 
-def folders(world: ReplicaWorld) -> set[str]:
-    return {key.split("/")[4] for key in world.keys_below(world.layout.snapshots)}
+@pytest.fixture
+def standby(group: ReplicaGroup) -> Replica:
+    return group["b"]
 
 
-def test_every_replica_watches_and_metrics_say_who_leads(world: ReplicaWorld) -> None:
-    bend(world, "a.look; b.controller.refresh; b.controller.check_health")
-
-    shown = {"restorable_points": 1, "quorum_verdict verdict=held": 1, "lease_transitions": 1, "survival_mode": 0}
-    assert scrape(world["b"].scope, shown) == shown
-    assert [scrape(each.scope, ["leader"]) for each in world.replicas] == [{"leader": 1}, {"leader": 0}]
-
-
-def test_graceful_stop_hands_the_next_slot_over_at_once(world: ReplicaWorld) -> None:
-    bend(world, "a.look; a.stop; pass_seconds 5")
-    assert world["b"].looks[-1] == world.clock.now()
-
-    bend(world, "pass_seconds 3600; b.look")
-
-    assert (world["b"].led, world.taken) == (["prod"], "a1 b2")
+def start_leader_and_standby(env: FakeEnvironment) -> ReplicaGroup:
+    group = ReplicaGroup(env)
+    group.add("a")
+    group.run_for(seconds=10)
+    group.add("b")
+    group.run_for(seconds=10)
+    return group
 
 
-def test_of_two_uploads_the_first_to_be_decided_stands(world: ReplicaWorld) -> None:
-    """The old leader wakes while the new one still uploads, and is done first: the new one gives way."""
-    is_asleep, wake = Event(), Event()
-    old = Thread(target=world["a"].look, daemon=True)
-    world.in_mid_upload(lambda: (is_asleep.set(), wake.wait(timeout=60)))
-    old.start()
-    assert is_asleep.wait(timeout=60)
-    world.in_mid_upload(lambda: (wake.set(), old.join(timeout=60)))
-
-    bend(world, f"{ASLEEP}; b.look")
-
-    assert world.taken == "a1"
-    assert world["b"].events.of("slot.lost")
+def enter_survival_mode(group: ReplicaGroup) -> None:
+    group.disconnect_from_api()
+    group.run_for(seconds=60)
 
 
-def test_leader_that_learns_of_its_follower_stops_its_upload(world: ReplicaWorld) -> None:
-    world.in_mid_upload(f"{ASLEEP}; a.wake; pass_seconds 5")
-
-    bend(world, "a.look; b.look")
-
-    assert (world["a"].said("snapshot.failed", "error_code"), world.taken) == (["cancelled"], "b2")
+def pause_until_lease_expires(group: ReplicaGroup, replica: Replica) -> None:
+    replica.pause()
+    group.run_for(seconds=60)
 
 
-def test_decision_without_its_manifest_is_finished_by_another_replica(world: ReplicaWorld) -> None:
-    """The leader died between the two writes: what it stored is whole, and the follower makes it exist."""
-    world.store.fail_key("manifest.json", StoreUnreachable("the process died here", subject="fake://"))
+def during_next_upload(env: FakeEnvironment, action: Callable[[], object]) -> None:
+    """Call `action` at the first chunk of the next upload. The upload continues after `action` returns."""
 
-    assert bend(world, f"a.look; {ASLEEP}; b.look").taken == ""
-    assert bend(world, "pass_seconds 60; b.look").taken == "a1"
-    assert world["b"].events.of("slot.finished")
-    assert world.catalog.snapshots[0].is_verified
+    def on_chunk(operation: str, _: str) -> None:
+        if operation == "write":
+            env.store.faults.on_chunk = None
+            action()
 
-
-def test_decision_whose_answer_was_lost_is_made_good_by_its_author(world: ReplicaWorld) -> None:
-    """It cannot know whether it won, so nothing is removed; the next look finds its own name and goes on at once."""
-    assert bend(world, "store.lose_answer decision.json; a.look").taken == ""
-    assert bend(world, "a.look").taken == "a1"
-    assert len(folders(world)) == 1
+    env.store.faults.on_chunk = on_chunk
 
 
-@rows("fault", {"no answer": "cut_off", "RBAC that forgot the leases": "a.forbid_leases"})
-def test_replica_that_starts_without_leases_takes_what_is_due(tmp_path: Path, fault: str) -> None:
-    """It has never seen a lease: it waits for the duration of one, and a little more for whoever led last."""
-    world = bend(ReplicaWorld(tmp_path), f"join a; {fault}")
-
-    assert bend(world, "pass_seconds 25; a.look").taken == ""
-    assert bend(world, "pass_seconds 30; a.look").taken == "a"
-    assert world["a"].leadership.mode is LeadershipMode.SURVIVAL
-    assert len(world["a"].events.of("leases.unanswered")) == 1
+def keys_with_prefix(env: FakeEnvironment, prefix: str) -> list[str]:
+    return [key for key in env.store.keys if key.startswith(prefix)]
 
 
-def test_look_that_came_in_the_middle_of_other_work_is_made_up_for(world: ReplicaWorld) -> None:
-    """A snapshot on demand began before the slot and ended after it: the slot's own look was dropped meanwhile."""
-    leader = bend(world, "a.look; clock.advance 3500; pass_seconds 10")["a"]
-    world.in_mid_upload("clock.advance 200; a.look")
+def committed_snapshots(env: FakeEnvironment) -> list[TakenBy]:
+    """Return who took each snapshot, oldest first. The token in a snapshot ID starts with the replica's name."""
+    return [TakenBy(snapshot.id.token[0], snapshot.manifest.fencing) for snapshot in env.catalog.snapshots]
+
+
+def assert_no_uncommitted_snapshots(env: FakeEnvironment) -> None:
+    folders = {key.split("/")[4] for key in keys_with_prefix(env, env.layout.snapshots)}
+    assert folders == {str(snapshot.id) for snapshot in env.catalog.snapshots}
+
+
+def test_only_the_leader_takes_the_snapshot(env: FakeEnvironment, leader: Replica, standby: Replica) -> None:
+    standby.check_schedule()
+    leader.check_schedule()
+    standby.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
+    assert_no_uncommitted_snapshots(env)
+
+
+def test_shutdown_during_an_upload_leaves_the_slot_to_the_standby(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    during_next_upload(env, lambda: leader.cancellation.cancel("SIGTERM"))
+
+    leader.check_schedule()
+    leader.stop()
+    group.run_for(seconds=5)
+    standby.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(standby.name, term=2)]
+    assert_no_uncommitted_snapshots(env)
+
+
+def test_leader_that_is_replaced_during_an_upload_loses_the_slot(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    def fail_over() -> None:
+        pause_until_lease_expires(group, leader)
+        standby.check_schedule()
+
+    during_next_upload(env, fail_over)
+
+    leader.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(standby.name, term=2)]
+    assert_no_uncommitted_snapshots(env)
+    assert leader.events.of("slot.lost")
+    assert not leader.events.of("snapshot.failed")
+
+
+def test_api_outage_does_not_cancel_a_running_snapshot(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    during_next_upload(env, lambda: enter_survival_mode(group))
+
+    leader.check_schedule()
+    standby.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
+    assert_no_uncommitted_snapshots(env)
+    assert leader.events.of("leadership.ended")
+
+
+def test_upload_that_was_suspended_for_days_is_not_committed(env: FakeEnvironment, leader: Replica) -> None:
+    def suspend() -> None:
+        leader.pause()
+        env.clock.advance(CLAIM_RETENTION.total_seconds() / 2 + 1)
+
+    during_next_upload(env, suspend)
+
+    leader.check_schedule()
+
+    assert committed_snapshots(env) == []
+    assert_no_uncommitted_snapshots(env)
+    assert leader.events.of("slot.lost")
+
+
+def test_slot_claim_prevents_a_concurrent_snapshot_in_survival_mode(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    enter_survival_mode(group)
+    during_next_upload(env, standby.check_schedule)
+
+    leader.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=None)]
+    assert_no_uncommitted_snapshots(env)
+    assert standby.events.of("slot.left_to_another")
+    assert not standby.events.of("snapshot.member_chosen")
+
+
+def test_partitioned_standby_leaves_the_slot_to_the_leader(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    standby.disconnect_from_api()
+    group.run_for(seconds=60)
+    during_next_upload(env, standby.check_schedule)
+
+    leader.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
+    assert_no_uncommitted_snapshots(env)
+    assert standby.events.of("survival.begun")
+
+
+def test_failed_snapshot_releases_the_slot(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    enter_survival_mode(group)
+    group.stop_etcd()
+    leader.check_schedule()
+
+    group.start_etcd()
+    standby.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(standby.name, term=None)]
+    assert_no_uncommitted_snapshots(env)
+
+
+def test_leader_steps_down_after_three_failures(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    group.stop_etcd()
+    for _ in range(3):
+        leader.check_schedule()
+        group.run_for(seconds=5)
+
+    group.start_etcd()
+    group.run_for(seconds=5)
+    standby.check_schedule()
+    leader.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(standby.name, term=2)]
+    assert_no_uncommitted_snapshots(env)
+    assert leader.events.of("leadership.ended")
+
+
+def test_standby_monitors_the_cluster_and_metrics_identify_the_leader(leader: Replica, standby: Replica) -> None:
+    leader.check_schedule()
+
+    standby.controller.refresh()
+    standby.controller.check_health()
+
+    assert standby.metric("etcd_dr_restorable_points") == 1
+    assert standby.metric("etcd_dr_quorum_verdict", verdict="held") == 1
+    assert standby.metric("etcd_dr_lease_transitions") == 1
+    assert standby.metric("etcd_dr_survival_mode") == 0
+    assert standby.metric("etcd_dr_leader") == 0
+    assert leader.metric("etcd_dr_leader") == 1
+
+
+def test_graceful_shutdown_hands_the_schedule_over_immediately(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    leader.check_schedule()
+    leader.stop()
+    group.run_for(seconds=5)
+    assert standby.requested_checks[-1] == env.clock.now()
+
+    group.run_for(seconds=3600)
+    standby.check_schedule()
+
+    assert standby.led_clusters == ["prod"]
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=1), TakenBy(standby.name, term=2)]
+
+
+def test_first_of_two_concurrent_uploads_to_finish_wins_the_slot(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    """The old leader resumes during the upload of the new leader, and finishes first."""
+    suspended = Event()
+    resumed = Event()
+    old_upload = Thread(target=leader.check_schedule, daemon=True)
+
+    def suspend_old_upload() -> None:
+        suspended.set()
+        resumed.wait(timeout=60)
+
+    def finish_old_upload() -> None:
+        resumed.set()
+        old_upload.join(timeout=60)
+
+    during_next_upload(env, suspend_old_upload)
+    old_upload.start()
+    assert suspended.wait(timeout=60)
+    pause_until_lease_expires(group, leader)
+    during_next_upload(env, finish_old_upload)
+
+    standby.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
+    assert standby.events.of("slot.lost")
+
+
+def test_old_leader_cancels_its_upload_when_it_sees_the_new_leader(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    def lose_lease_and_resume() -> None:
+        pause_until_lease_expires(group, leader)
+        leader.resume()
+        group.run_for(seconds=5)
+
+    during_next_upload(env, lose_lease_and_resume)
+
+    leader.check_schedule()
+    standby.check_schedule()
+
+    assert leader.logged_values("snapshot.failed", field="error_code") == ["cancelled"]
+    assert committed_snapshots(env) == [TakenBy(standby.name, term=2)]
+
+
+def test_new_leader_completes_an_interrupted_commit(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    """The leader crashes between writing the slot decision and the manifest, so the uploaded data is complete."""
+    env.store.fail_key("manifest.json", StoreUnreachable("the process crashed here", subject="fake://"))
+    leader.check_schedule()
+    pause_until_lease_expires(group, leader)
+    standby.check_schedule()
+    assert committed_snapshots(env) == []
+
+    group.run_for(seconds=60)
+    standby.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
+    assert standby.events.of("slot.finished")
+    assert env.catalog.snapshots[0].is_verified
+
+
+def test_leader_completes_its_commit_after_a_lost_store_response(env: FakeEnvironment, leader: Replica) -> None:
+    """The leader does not know whether it won the slot, so it keeps the data until it has read the decision."""
+    env.store.lose_answer("decision.json")
+    leader.check_schedule()
+    assert committed_snapshots(env) == []
+
+    leader.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
+    assert_no_uncommitted_snapshots(env)
+
+
+@pytest.mark.parametrize(
+    "block_leases",
+    [
+        pytest.param(Replica.disconnect_from_api, id="API unreachable"),
+        pytest.param(Replica.deny_lease_access, id="denied by RBAC"),
+    ],
+)
+def test_replica_that_starts_without_lease_access_takes_the_due_snapshot(
+    env: FakeEnvironment, block_leases: Callable[[Replica], None]
+) -> None:
+    """The replica first waits for one lease duration, plus a head start for the previous leader."""
+    group = ReplicaGroup(env)
+    replica = group.add("a")
+    block_leases(replica)
+    group.run_for(seconds=25)
+    replica.check_schedule()
+    assert committed_snapshots(env) == []
+
+    group.run_for(seconds=30)
+    replica.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(replica.name, term=None)]
+    assert replica.leadership.mode is LeadershipMode.SURVIVAL
+    assert len(replica.events.of("leases.unanswered")) == 1
+
+
+def test_slot_that_starts_during_an_on_demand_snapshot_is_not_skipped(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica
+) -> None:
+    def start_next_slot() -> None:
+        env.clock.advance(200)
+        leader.check_schedule()
+
+    leader.check_schedule()
+    env.clock.advance(3500)
+    group.run_for(seconds=10)
+    during_next_upload(env, start_next_slot)
     with leader.leadership.work("prod") as term:
         leader.controller.save_now(term, SnapshotRunOrigin(by="alice"))
-    told = leader.looks[-1]
+    retry_at = leader.requested_checks[-1]
 
-    bend(world, "pass_seconds 5; a.look")
+    group.run_for(seconds=5)
+    leader.check_schedule()
 
-    assert told <= world.clock.now()
-    assert [s.manifest.reason for s in world.catalog.snapshots] == ["scheduled", "on-demand", "scheduled"]
-
-
-def test_survival_mode_begins_when_no_lease_can_be_had_and_what_can_wait_waits(world: ReplicaWorld) -> None:
-    """Both replicas say so and are told to look at the schedule; nobody sweeps or verifies."""
-    [saved] = bend(world, "a.look; a.looks.clear; b.looks.clear").catalog.snapshots
-
-    bend(world, "cut_off; pass_seconds 40; a.controller.reverify; a.controller.sweep")
-
-    for each in world.replicas:
-        assert each.leadership.mode is LeadershipMode.SURVIVAL
-        assert scrape(each.scope, ["survival_mode"]) == {"survival_mode": 1}
-        assert each.looks
-        assert "timed out" in each.leadership.unavailable_reason
-    assert world.catalog.snapshots == (saved,)
+    assert retry_at <= env.clock.now()
+    assert [snapshot.manifest.reason for snapshot in env.catalog.snapshots] == ["scheduled", "on-demand", "scheduled"]
 
 
-def test_slot_in_survival_mode_is_taken_once(world: ReplicaWorld) -> None:
-    """By the replica that led last; the other one waits a little and then finds it done."""
-    told = bend(world, f"a.look; {NO_API}; clock.advance 3520; b.look")["b"].looks[-1]
+def test_api_outage_starts_survival_mode_and_postpones_maintenance(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica
+) -> None:
+    leader.check_schedule()
+    [snapshot] = env.catalog.snapshots
+    for replica in group.replicas:
+        replica.requested_checks.clear()
 
-    bend(world, "a.look; clock.advance 20; b.look")
+    group.disconnect_from_api()
+    group.run_for(seconds=40)
+    leader.controller.reverify()
+    leader.controller.sweep()
 
-    assert told - world.clock.now() <= timedelta(seconds=15)
-    assert world.taken == "a1 a"
+    for replica in group.replicas:
+        assert replica.leadership.mode is LeadershipMode.SURVIVAL
+        assert replica.metric("etcd_dr_survival_mode") == 1
+        assert replica.requested_checks
+        assert "timed out" in replica.leadership.unavailable_reason
+    assert env.catalog.snapshots == (snapshot,)
 
 
-def test_claim_of_a_dead_replica_runs_out_from_when_the_other_one_first_saw_it(world: ReplicaWorld) -> None:
-    def kill() -> None:
-        raise SystemExit
+def test_previous_leader_has_a_head_start_in_survival_mode(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    leader.check_schedule()
+    enter_survival_mode(group)
+    env.clock.advance(3520)
+    standby.check_schedule()
+    retry_at = standby.requested_checks[-1]
 
-    bend(world, NO_API).in_mid_upload(kill)
+    leader.check_schedule()
+    env.clock.advance(20)
+    standby.check_schedule()
+
+    assert retry_at - env.clock.now() <= timedelta(seconds=15)
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=1), TakenBy(leader.name, term=None)]
+
+
+def test_claim_of_a_dead_replica_expires_relative_to_when_it_was_first_seen(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    enter_survival_mode(group)
+    during_next_upload(env, sys.exit)
     with pytest.raises(SystemExit):
-        world["a"].look()
-    world.store.plant(*world.store.deleted[-1])  # its claim: a killed process takes nothing back
+        leader.check_schedule()
+    env.store.plant(*env.store.deleted[-1])  # a killed process would not have deleted its claim
 
-    assert bend(world, f"b.look; pass_seconds {LIFE.total_seconds() - 1}; b.look").taken == ""
-    assert bend(world, "pass_seconds 1; b.look").taken == "b"
+    standby.check_schedule()
+    group.run_for(seconds=CLAIM_LIFETIME.total_seconds() - 1)
+    standby.check_schedule()
 
+    assert committed_snapshots(env) == []
 
-def test_leader_without_others_leads_on_however_often_it_fails(tmp_path: Path) -> None:
-    """It lets go, nobody comes, and after the duration of a lease it leads again and looks at once."""
-    world = bend(ReplicaWorld(tmp_path), "join a; pass_seconds 10; stop_etcd; a.look; a.look; a.look; pass_seconds 10")
-    assert world["a"].led == []
+    group.run_for(seconds=1)
+    standby.check_schedule()
 
-    world.pass_seconds(40)
-
-    assert world["a"].led == ["prod"]
-    assert world["a"].looks[-1] > world.clock.now() - timedelta(seconds=40)
+    assert committed_snapshots(env) == [TakenBy(standby.name, term=None)]
 
 
-def test_leases_come_back_and_no_slot_is_taken_twice(world: ReplicaWorld) -> None:
-    assert bend(world, f"{NO_API}; a.look; cut_off is_cut=False; pass_seconds 10; a.look; b.look").taken == "a"
-    assert bend(world, "pass_seconds 3600; a.look; b.look").taken == "a a2"
-    assert [(each.leadership.mode, len(each.led)) for each in world.replicas] == [
-        (LeadershipMode.LEASES, n) for n in (1, 0)
-    ]
+def test_single_replica_reacquires_its_lease_after_stepping_down(env: FakeEnvironment) -> None:
+    group = ReplicaGroup(env)
+    replica = group.add("a")
+    group.run_for(seconds=10)
+    group.stop_etcd()
+    for _ in range(3):
+        replica.check_schedule()
+    group.run_for(seconds=10)
+    assert replica.led_clusters == []
+
+    group.run_for(seconds=40)
+
+    assert replica.led_clusters == ["prod"]
+    assert replica.requested_checks[-1] > env.clock.now() - timedelta(seconds=40)
 
 
-def test_store_that_keeps_nobody_apart_lets_the_others_wait_the_life_of_a_claim(tmp_path: Path) -> None:
-    world = ReplicaWorld(tmp_path)
-    world.store = FakeObjectStore(now=world.clock.now, put_if_absent=False)
+def test_return_to_lease_mode_does_not_repeat_a_slot(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
+) -> None:
+    enter_survival_mode(group)
+    leader.check_schedule()
 
-    bend(world, f"{PAIR}; {NO_API}; b.look; a.look")
+    group.reconnect_to_api()
+    group.run_for(seconds=10)
+    leader.check_schedule()
+    standby.check_schedule()
 
-    assert world["b"].looks[-1] - world.clock.now() > LIFE / 2
-    assert (world.taken, world.catalog.snapshots[0].manifest.commit) == ("a", "unconditional")
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=None)]
+
+    group.run_for(seconds=3600)
+    leader.check_schedule()
+    standby.check_schedule()
+
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=None), TakenBy(leader.name, term=2)]
+    assert leader.leadership.mode is LeadershipMode.LEASES
+    assert standby.leadership.mode is LeadershipMode.LEASES
+    assert leader.led_clusters == ["prod"]
+    assert standby.led_clusters == []
 
 
-def test_snapshot_that_was_removed_is_not_taken_again_for_its_slot(world: ReplicaWorld) -> None:
-    for key in bend(world, "a.look").keys_below(world.layout.snapshots):
-        world.store.lose(key)
+def test_standby_waits_for_a_claim_lifetime_without_conditional_writes(env: FakeEnvironment) -> None:
+    env.store = FakeObjectStore(now=env.clock.now, put_if_absent=False)
+    group = start_leader_and_standby(env)
+    leader, standby = group.replicas
+    enter_survival_mode(group)
 
-    assert bend(world, "a.look").taken == ""
-    assert world["a"].looks[-1] == world.clock.now().replace(minute=0, second=0) + timedelta(hours=1)
+    standby.check_schedule()
+    leader.check_schedule()
+
+    assert standby.requested_checks[-1] - env.clock.now() > CLAIM_LIFETIME / 2
+    assert committed_snapshots(env) == [TakenBy(leader.name, term=None)]
+    assert env.catalog.snapshots[0].manifest.commit == "unconditional"
 
 
-def test_claims_are_swept_after_a_week(world: ReplicaWorld) -> None:
-    """And not before, so that whoever sleeps over a slot finds it settled."""
-    bend(world, f"a.look; clock.advance {CLAIM_RETENTION.total_seconds() - 3600}; pass_seconds 40; a.controller.sweep")
-    assert len(world.keys_below(world.layout.claims)) == 2
+def test_deleted_snapshot_is_not_taken_again_in_the_same_slot(env: FakeEnvironment, leader: Replica) -> None:
+    leader.check_schedule()
+    for key in keys_with_prefix(env, env.layout.snapshots):
+        env.store.lose(key)
 
-    bend(world, "clock.advance 7200; pass_seconds 40; a.controller.sweep")
+    leader.check_schedule()
 
-    assert world.keys_below(world.layout.claims) == []
+    assert committed_snapshots(env) == []
+    assert leader.requested_checks[-1] == env.clock.now().replace(minute=0, second=0) + timedelta(hours=1)
+
+
+def test_claims_are_swept_after_a_week(env: FakeEnvironment, group: ReplicaGroup, leader: Replica) -> None:
+    """Until then, a replica that was suspended must be able to see that its slot has been decided."""
+    leader.check_schedule()
+    env.clock.advance(CLAIM_RETENTION.total_seconds() - 3600)
+    group.run_for(seconds=40)
+    leader.controller.sweep()
+    assert len(keys_with_prefix(env, env.layout.claims)) == 2
+
+    env.clock.advance(7200)
+    group.run_for(seconds=40)
+    leader.controller.sweep()
+
+    assert keys_with_prefix(env, env.layout.claims) == []

@@ -1,16 +1,16 @@
-"""The operator takes each scheduled snapshot and makes each drill once, whatever fails, restarts or comes late.
+"""The operator takes each scheduled snapshot once, despite failures, restarts and delays.
 
-A row of LOOKS gives orders to an OperatorHarness at 03:00. It says how many snapshots there are then, and for which
-times further looks were asked.
+The schedule is hourly, and the clock starts at 03:00.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import timedelta
+from datetime import time, timedelta
 from pathlib import Path
 from threading import Thread
+from unittest.mock import Mock
 
 import pytest
 
@@ -22,224 +22,275 @@ from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.ports.operator import Term
 from fakes.signers import Person, signatures_of
-from rows import bend, rows
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> OperatorHarness:
+def operator(tmp_path: Path) -> OperatorHarness:
     return OperatorHarness(tmp_path, keys=100)
 
 
-LOOKS = {
-    "an empty store is filled at the first look": ("look_at_schedule", 1, "04:00"),
-    "a second look within the slot takes nothing": ("look_at_schedule 2 then_seconds=600", 1, "04:00 04:00"),
-    "a restart repeats nothing": ("look_at_schedule; restart; look_at_schedule", 1, "04:00 04:00"),
-    "missed slots are made up for once": (
-        "look_at_schedule then_seconds=18000; restart; look_at_schedule 2",
-        2,
-        "04:00 09:00 09:00",
-    ),
-    "a failed run is tried again, later each time": ("stop_etcd; look_at_schedule 3", 0, "03:01 03:02 03:04"),
-}
+def snapshot_reasons(operator: OperatorHarness) -> list[str]:
+    return [snapshot.manifest.reason for snapshot in operator.catalog.snapshots]
 
 
-@rows("orders, snapshots, looks", LOOKS)
-def test_schedule_is_kept(world: OperatorHarness, orders: str, snapshots: int, looks: str) -> None:
-    bend(world, orders)
-
-    assert [each.manifest.reason for each in world.catalog.snapshots] == ["scheduled"] * snapshots
-    assert [f"{look:%H:%M:%S}" for look in world.looks] == [f"{look}:00" for look in looks.split()]
-    assert {told.fields["error_code"] for told in world.events.of("snapshot.failed")} == (
-        set() if snapshots else {"etcd.no_usable_member"}
-    )
+def requested_check_times(operator: OperatorHarness) -> list[time]:
+    return [check_at.time() for check_at in operator.requested_checks]
 
 
-def test_store_that_is_away_is_said_and_tried_again(world: OperatorHarness) -> None:
-    """Not knowing what the store holds is no reason to upload blindly, nor to wait for an hour."""
-    world.store.fail("list", StoreUnreachable("connection refused", subject="fake://"), times=10)
+def test_first_check_takes_a_snapshot_if_the_store_is_empty(operator: OperatorHarness) -> None:
+    operator.check_schedule()
 
-    world.look_at_schedule()
-
-    assert (world.metric("store_probe_success"), world.looks) == (0, [world.clock.now() + timedelta(minutes=1)])
-
-
-def test_retention_follows_each_snapshot(world: OperatorHarness) -> None:
-    world.configure(retention=RetentionSection(keep_last=2))
-
-    world.look_at_schedule(4, then_seconds=3600)
-
-    assert (len(world.catalog.snapshots), world.metric("retention_total result=removed")) == (2, 2)
+    assert snapshot_reasons(operator) == ["scheduled"]
+    assert requested_check_times(operator) == [time(4, 0)]
+    assert not operator.events.of("snapshot.failed")
 
 
-def test_snapshot_does_not_wait_for_a_verification_and_retention_is_made_up_for(world: OperatorHarness) -> None:
-    """A long drill or verification of one cluster would hold a thread that takes the snapshots of all."""
-    world.configure(retention=RetentionSection(keep_last=1, min_restore_points=1))
-    world.look_at_schedule(then_seconds=3600)
+def test_second_check_in_the_same_slot_takes_no_snapshot(operator: OperatorHarness) -> None:
+    operator.check_schedule(then_advance_seconds=600)
 
-    with world.scope.main.deletion_lock:  # as a verification holds it
-        looking = Thread(target=world.look_at_schedule, daemon=True)
-        looking.start()
-        looking.join(60)
-        assert not looking.is_alive()
-    kept_meanwhile, again_at = len(world.catalog.snapshots), world.looks[-1]
-    world.clock.advance((again_at - world.clock.now()).total_seconds())
-    world.look_at_schedule()
+    operator.check_schedule()
 
-    assert (kept_meanwhile, len(world.catalog.snapshots)) == (2, 1)
-    assert world.looks[-1] - again_at > timedelta(minutes=30), "the next look is for the next slot"
+    assert snapshot_reasons(operator) == ["scheduled"]
+    assert requested_check_times(operator) == [time(4, 0), time(4, 0)]
+    assert not operator.events.of("snapshot.failed")
 
 
-def test_a_bug_in_a_job_is_told_and_the_schedule_goes_on(world: OperatorHarness) -> None:
-    """An exception nobody foresaw must not silence backups for good."""
-    world.cluster.hash_of = lambda revision, compact_revision: 1 // 0
+def test_restart_does_not_repeat_the_snapshot(operator: OperatorHarness) -> None:
+    operator.check_schedule()
 
-    world.look_at_schedule()
+    operator.restart()
+    operator.check_schedule()
 
-    assert world.looks, "the run is looked at again"
-    assert world.events.of("snapshot.failed")[0].fields["error_code"] == "internal"
-    assert "ZeroDivisionError" in str(world.events.of("snapshot.failed")[0].fields["context_trace"])
-
-
-def test_store_that_is_late_to_list_gets_no_row_of_snapshots(world: OperatorHarness) -> None:
-    """The slot counts as unserved until the snapshot is listed; whoever looks at once takes one after the other."""
-    list_all = world.store.list
-    world.store.list = lambda prefix: iter(()) if prefix == world.layout.snapshots else list_all(prefix)
-
-    world.look_at_schedule()
-
-    world.store.list = list_all
-    assert (len(world.catalog.snapshots), world.looks) == (1, [world.clock.now() + timedelta(minutes=1)])
+    assert snapshot_reasons(operator) == ["scheduled"]
+    assert requested_check_times(operator) == [time(4, 0), time(4, 0)]
+    assert not operator.events.of("snapshot.failed")
 
 
-def test_reading_that_was_under_way_hides_no_snapshot(world: OperatorHarness) -> None:
-    """A slow listing that was begun before a snapshot was stored ends after it: who asks meanwhile gets a new one."""
-    list_at_once, meanwhile = world.store.list, Thread(target=world.controller.refresh)
+def test_takes_one_snapshot_for_several_missed_slots(operator: OperatorHarness) -> None:
+    operator.check_schedule(then_advance_seconds=5 * 3600)
+
+    operator.restart()
+    operator.check_schedule(times=2)
+
+    assert snapshot_reasons(operator) == ["scheduled", "scheduled"]
+    assert requested_check_times(operator) == [time(4, 0), time(9, 0), time(9, 0)]
+    assert not operator.events.of("snapshot.failed")
+
+
+def test_retries_a_failed_snapshot_with_exponential_backoff(operator: OperatorHarness) -> None:
+    operator.stop_etcd()
+
+    operator.check_schedule(times=3)
+
+    assert operator.catalog.snapshots == ()
+    assert requested_check_times(operator) == [time(3, 1), time(3, 2), time(3, 4)]
+    assert {event.fields["error_code"] for event in operator.events.of("snapshot.failed")} == {"etcd.no_usable_member"}
+
+
+def test_reports_an_unreachable_store_and_retries_after_a_minute(operator: OperatorHarness) -> None:
+    """Without a catalog, the operator must neither upload blindly nor wait for the next slot."""
+    operator.store.fail("list", StoreUnreachable("connection refused", subject="fake://"), times=10)
+
+    operator.check_schedule()
+
+    assert operator.metric("etcd_dr_store_probe_success") == 0
+    assert operator.requested_checks == [operator.clock.now() + timedelta(minutes=1)]
+
+
+def test_retention_runs_after_each_snapshot(operator: OperatorHarness) -> None:
+    operator.configure(retention=RetentionSection(keep_last=2))
+
+    operator.check_schedule(times=4, then_advance_seconds=3600)
+
+    assert len(operator.catalog.snapshots) == 2
+    assert operator.metric("etcd_dr_retention_total", result="removed") == 2
+
+
+def test_running_verification_postpones_retention_but_not_the_snapshot(operator: OperatorHarness) -> None:
+    """Waiting for a long drill or verification would block a snapshot thread that all clusters share."""
+    operator.configure(retention=RetentionSection(keep_last=1, min_restore_points=1))
+    operator.check_schedule(then_advance_seconds=3600)
+
+    with operator.scope.main.deletion_lock:  # a verification holds this lock
+        check = Thread(target=operator.check_schedule, daemon=True)
+        check.start()
+        check.join(60)
+        assert not check.is_alive()
+    assert len(operator.catalog.snapshots) == 2
+
+    retry_at = operator.requested_checks[-1]
+    operator.clock.advance((retry_at - operator.clock.now()).total_seconds())
+    operator.check_schedule()
+
+    assert len(operator.catalog.snapshots) == 1
+    assert operator.requested_checks[-1] - retry_at > timedelta(minutes=30), "expected a check at the next slot"
+
+
+def test_unexpected_error_is_logged_and_does_not_stop_the_schedule(operator: OperatorHarness) -> None:
+    operator.cluster.hash_of = Mock(side_effect=ZeroDivisionError)
+
+    operator.check_schedule()
+
+    assert operator.requested_checks
+    assert operator.events.of("snapshot.failed")[0].fields["error_code"] == "internal"
+    assert "ZeroDivisionError" in str(operator.events.of("snapshot.failed")[0].fields["context_trace"])
+
+
+def test_lagging_store_listing_does_not_cause_a_burst_of_snapshots(operator: OperatorHarness) -> None:
+    """The slot is due until its snapshot is listed, so an immediate check would take another snapshot."""
+    list_all = operator.store.list
+    operator.store.list = lambda prefix: iter(()) if prefix == operator.layout.snapshots else list_all(prefix)
+
+    operator.check_schedule()
+
+    operator.store.list = list_all
+    assert len(operator.catalog.snapshots) == 1
+    assert operator.requested_checks == [operator.clock.now() + timedelta(minutes=1)]
+
+
+def test_slow_catalog_read_does_not_hide_a_newer_snapshot(operator: OperatorHarness) -> None:
+    """A refresh must not reuse a running listing, which may have started before the snapshot was stored."""
+    original_list = operator.store.list
+    concurrent_refresh = Thread(target=operator.controller.refresh)
 
     def list_slowly(prefix: str) -> Iterator[StoreEntry]:
-        world.store.list, found = list_at_once, list(list_at_once(prefix))
-        world.take()
-        meanwhile.start()
-        return iter(found)
+        operator.store.list = original_list
+        entries = list(original_list(prefix))
+        operator.take()
+        concurrent_refresh.start()
+        return iter(entries)
 
-    world.store.list = list_slowly
+    operator.store.list = list_slowly
 
-    world.controller.refresh()
-    meanwhile.join()
+    operator.controller.refresh()
+    concurrent_refresh.join()
 
-    assert world.scope.state.catalog.newest == world.catalog.snapshots[0]
-
-
-def test_round_that_failed_does_not_count_as_one_that_hangs(world: OperatorHarness) -> None:
-    """With rounds every ten minutes the pod would be started again for it, five minutes later."""
-    world.clock.now = lambda: 1 // 0
-
-    world.controller.check_health()
-
-    assert world.events.of("health.failed")
-    assert world.scope.state.health_check_started_at is None
+    assert operator.scope.state.catalog.newest == operator.catalog.snapshots[0]
 
 
-def test_stop_in_the_middle_leaves_nothing_and_no_retry(world: OperatorHarness) -> None:
-    bend(world, "cancellation.cancel SIGTERM; look_at_schedule")
+def test_failed_health_check_is_not_mistaken_for_a_hanging_check(operator: OperatorHarness) -> None:
+    """With a check interval of ten minutes, the liveness probe would restart the pod after five minutes."""
+    operator.clock.now = Mock(side_effect=ZeroDivisionError)
 
-    assert world.has_left_nothing
-    assert (world.looks, world.events.of("snapshot.failed")[0].level) == ([], "info")
+    operator.controller.check_health()
+
+    assert operator.events.of("health.failed")
+    assert operator.scope.state.health_check_started_at is None
 
 
-def test_look_that_comes_while_one_finds_nothing_to_do_is_made_up_for(world: OperatorHarness) -> None:
-    """A replica comes to lead just after a look saw that it does not: the slot would wait for the next one."""
+def test_canceled_snapshot_is_cleaned_up_and_not_retried(operator: OperatorHarness) -> None:
+    operator.cancellation.cancel("SIGTERM")
+
+    operator.check_schedule()
+
+    assert operator.has_left_nothing
+    assert operator.requested_checks == []
+    assert operator.events.of("snapshot.failed")[0].level == "info"
+
+
+def test_check_that_overlaps_with_an_idle_check_is_retried(operator: OperatorHarness) -> None:
+    """Otherwise, a replica that becomes the leader during a check would miss the slot."""
 
     class LeadingTooLate(SoleLeadership):
         @contextmanager
         def work(self, cluster: str, *, is_urgent: bool = False) -> Iterator[Term | None]:
-            world.look_at_schedule()
+            operator.check_schedule()
             yield None
 
-    world.leadership = LeadingTooLate(["prod"], world.cancellation)
-    world.restart()
+    operator.leadership = LeadingTooLate(["prod"], operator.cancellation)
+    operator.restart()
 
-    world.look_at_schedule()
+    operator.check_schedule()
 
-    assert [again_at - world.clock.now() for again_at in world.looks] == [timedelta(seconds=5)]
-
-
-def test_operator_without_a_key_takes_one_snapshot_for_each_slot(world: OperatorHarness, tmp_path: Path) -> None:
-    """What it takes is not signed, so no rule chooses it; the schedule counts it all the same."""
-    world.store.signatures = signatures_of(tmp_path, trusting=[Person(tmp_path, "owner")])
-
-    world.look_at_schedule(3, then_seconds=120)
-
-    assert len(world.catalog.unsigned) == 1
-    assert (world.metric("restorable_points"), world.metric("snapshots_unsigned reason=older")) == (0, 1)
+    assert operator.requested_checks == [operator.clock.now() + timedelta(seconds=5)]
 
 
-def fill(world: OperatorHarness, *, hours: int, **retention: int | timedelta) -> None:
-    """Take a snapshot of each hour, and leave no room in the store for another one."""
-    world.look_at_schedule(hours, then_seconds=3600)
-    world.configure(retention=RetentionSection(**retention))
-    world.store.faults.capacity_bytes = sum(len(world.store.body(key)) for key in world.store.keys) + 5_000
+def test_operator_without_a_signing_key_takes_one_snapshot_per_slot(operator: OperatorHarness, tmp_path: Path) -> None:
+    """An unsigned snapshot is never selected for a restore, but it counts for the schedule."""
+    operator.store.signatures = signatures_of(tmp_path, trusting=[Person(tmp_path, "owner")])
+
+    operator.check_schedule(times=3, then_advance_seconds=120)
+
+    assert len(operator.catalog.unsigned) == 1
+    assert operator.metric("etcd_dr_restorable_points") == 0
+    assert operator.metric("etcd_dr_snapshots_unsigned", reason="older") == 1
+
+
+def fill_store(operator: OperatorHarness, *, hours: int, **retention: int | timedelta) -> None:
+    """Take hourly snapshots, set the retention policy, and leave too little space for another snapshot."""
+    operator.check_schedule(times=hours, then_advance_seconds=3600)
+    operator.configure(retention=RetentionSection(**retention))
+    operator.store.faults.capacity_bytes = sum(len(operator.store.body(key)) for key in operator.store.keys) + 5_000
 
 
 @pytest.mark.parametrize("keep_last", [2, 3, 5])
-def test_full_store_gets_room_by_retention_and_the_snapshot_is_taken_at_once(
-    world: OperatorHarness, keep_last: int
+def test_full_store_is_pruned_and_the_snapshot_is_retried_immediately(
+    operator: OperatorHarness, keep_last: int
 ) -> None:
-    """Else nothing would ever make room. Also in a store that has as many as are kept, and not one more."""
-    fill(world, hours=5, keep_last=keep_last)
-    newest = world.catalog.newest
+    """Nothing else would free space. This also applies if the store has exactly `keep_last` snapshots."""
+    fill_store(operator, hours=5, keep_last=keep_last)
+    newest = operator.catalog.newest
 
-    world.look_at_schedule()
+    operator.check_schedule()
 
-    *older, taken = world.catalog.snapshots
-    assert (older[-1], len(older), taken.taken_at) == (newest, keep_last - 1, world.clock.now())
-    assert not world.events.of("snapshot.failed")
-
-
-def test_full_store_gets_room_as_time_passes(world: OperatorHarness) -> None:
-    """`keep_within` is measured from the newest one, which stays the newest for as long as the store is full."""
-    fill(world, hours=6, keep_within=timedelta(hours=8))
-
-    bend(world, "clock.advance 72000; look_at_schedule")
-
-    assert not world.events.of("snapshot.failed")
-    assert world.catalog.snapshots[-1].taken_at >= world.clock.now()
+    *older, new_snapshot = operator.catalog.snapshots
+    assert older[-1] == newest
+    assert len(older) == keep_last - 1
+    assert new_snapshot.taken_at == operator.clock.now()
+    assert not operator.events.of("snapshot.failed")
 
 
-def test_store_that_others_fill_loses_no_more_than_a_snapshot_needs(world: OperatorHarness) -> None:
-    """The new one may fail all the same, and then the old ones are all there is."""
-    fill(world, hours=6, keep_within=timedelta(hours=8))
-    before = world.catalog.snapshots
+def test_snapshots_in_a_full_store_expire_as_time_passes(operator: OperatorHarness) -> None:
+    """`keep_within` is normally measured from the newest snapshot, which never changes while the store is full."""
+    fill_store(operator, hours=6, keep_within=timedelta(hours=8))
 
-    bend(world, "store.faults.capacity_bytes=0; clock.advance 72000; look_at_schedule 3 then_seconds=600")
+    operator.clock.advance(20 * 3600)
+    operator.check_schedule()
 
-    assert (len(world.events.of("snapshot.failed")), world.catalog.snapshots) == (3, before[2:])
-
-
-ADVICE = {
-    "there is no policy": ({}, "retention: {keep_hourly: 24, keep_daily: 14}"),
-    "the policy keeps all": ({"keep_last": 9}, "snapshot prune --cluster prod --dry-run"),
-}
+    assert not operator.events.of("snapshot.failed")
+    assert operator.catalog.snapshots[-1].taken_at >= operator.clock.now()
 
 
-@rows("policy, said", ADVICE)
-def test_full_store_of_which_nothing_may_go_says_what_to_do(world: OperatorHarness, policy: dict, said: str) -> None:
-    """Nothing is removed that the policy keeps, and the run is not repeated for nothing."""
-    fill(world, hours=3, **policy)
+def test_frees_space_for_only_one_snapshot_if_other_data_fills_the_store(operator: OperatorHarness) -> None:
+    """The new snapshot can still fail, and the old snapshots are then the only backups."""
+    fill_store(operator, hours=6, keep_within=timedelta(hours=8))
+    before = operator.catalog.snapshots
 
-    bend(world, "store.calls.clear; look_at_schedule")
+    operator.store.faults.capacity_bytes = 0
+    operator.clock.advance(20 * 3600)
+    operator.check_schedule(times=3, then_advance_seconds=600)
 
-    assert len(world.catalog.snapshots) == 3
-    assert said in str(world.events.of("snapshot.failed")[0].fields["next_step"])
-    assert [operation for operation, _ in world.store.calls].count("begin_upload") == 1
+    assert len(operator.events.of("snapshot.failed")) == 3
+    assert operator.catalog.snapshots == before[2:]
 
 
-def test_upload_that_a_killed_run_left_gives_its_room_to_the_next_one(world: OperatorHarness) -> None:
-    """A process that is killed again and again would fill the store for a day."""
-    fill(world, hours=1)
-    left = world.layout.data(SnapshotId.create(world.clock.now(), "0" * 12))
-    world.store.plant_unfinished(left, begun_at=world.clock.now() - timedelta(hours=2))
+@pytest.mark.parametrize(
+    ("policy", "hint"),
+    [
+        pytest.param({}, "retention: {keep_hourly: 24, keep_daily: 14}", id="no policy"),
+        pytest.param({"keep_last": 9}, "snapshot prune --cluster prod --dry-run", id="policy keeps every snapshot"),
+    ],
+)
+def test_full_store_that_cannot_be_pruned_fails_once_with_a_hint(
+    operator: OperatorHarness, policy: dict[str, int], hint: str
+) -> None:
+    fill_store(operator, hours=3, **policy)
+    operator.store.calls.clear()
 
-    world.look_at_schedule()
+    operator.check_schedule()
 
-    assert not list(world.store.unfinished_uploads(""))
-    assert world.events.of("upload.swept")
+    assert len(operator.catalog.snapshots) == 3
+    assert hint in str(operator.events.of("snapshot.failed")[0].fields["next_step"])
+    assert [operation for operation, _ in operator.store.calls].count("begin_upload") == 1
+
+
+def test_abandoned_upload_is_swept_from_a_full_store(operator: OperatorHarness) -> None:
+    """Otherwise, a process in a crash loop would keep the store full for a day."""
+    fill_store(operator, hours=1)
+    key = operator.layout.data(SnapshotId.create(operator.clock.now(), "0" * 12))
+    operator.store.plant_unfinished(key, begun_at=operator.clock.now() - timedelta(hours=2))
+
+    operator.check_schedule()
+
+    assert not list(operator.store.unfinished_uploads(""))
+    assert operator.events.of("upload.swept")

@@ -1,4 +1,4 @@
-"""What the operator does when its recording meets trouble: it goes on, or begins anew and names the gap."""
+"""After a failure, the change recording either resumes, or restarts from a snapshot and reports the gap."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
@@ -15,6 +14,7 @@ from builders.operator import OperatorHarness
 from etcd_dr.config.cluster import ChangesSection, RetentionSection
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.payload import parse_payload
+from etcd_dr.domain.changes.recording import RecordingState
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import StoreError
 from etcd_dr.operator import changes, jobs, segments
@@ -30,232 +30,283 @@ from fakes.change_log import compared
 from fakes.etcd import FakeCluster
 from fakes.etcd_database import EtcdDatabase
 from fakes.leadership import FakeLeadership
-from rows import bend, rows
 
 KEY = b"/registry/configmaps/shop/a"
 DEADLINE_SECONDS = 120.0
 
 
-class RecordingWorld(OperatorHarness):
-    """An operator that records behind its first snapshot. Its clock goes on while a test waits for something."""
+class Recorder:
+    """Runs the operator's change recording in its threads. `base` is the snapshot at which the change log starts."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        self.share(EtcdDatabase.of_keys(200))
-        self.base = self.take().snapshot
-        self.scope.digests = self.digests = ChangeDigests()
-        self.record()
+    def __init__(self, operator: OperatorHarness, base: Snapshot) -> None:
+        self._operator = operator
+        self.base = base
+        self.digests = ChangeDigests()
+        operator.scope.digests = self.digests
 
-    def record(self) -> None:
-        """Record as a process does that has just started."""
-        runs = SnapshotRunner(self.scope)
-        self.recording = ChangeRecording(self.scope, runs, connector=self.connector, feeds=self.feeds)
-        self.recording.start()
+    def start(self) -> None:
+        """Start recording, as a new process does."""
+        operator = self._operator
+        runner = SnapshotRunner(operator.scope)
+        self._recording = ChangeRecording(operator.scope, runner, connector=operator.connector, feeds=operator.feeds)
+        self._recording.start()
 
-    def write(self, count: int = 1) -> int:
-        """Write so many revisions, and return the last revision."""
-        for number in range(count):
-            self.database.put(KEY, b"%d" % number)
-        self.share(self.database)
-        return self.database.revision
+    def stop(self) -> None:
+        self._recording.stop()
 
     @property
     def log(self) -> ChangeLog:
-        return read_change_log(self.archive)
+        return read_change_log(self._operator.archive)
 
-    def wait_for(self, condition: Callable[[], object]) -> None:
-        end = time.monotonic() + DEADLINE_SECONDS
+    @property
+    def state(self) -> RecordingState:
+        return self._operator.scope.state.recording or RecordingState()
+
+    def advance_until(self, condition: Callable[[], object]) -> None:
+        """Advance the fake clock until the condition is true."""
+        deadline = time.monotonic() + DEADLINE_SECONDS
         while not condition():
-            assert time.monotonic() < end, self.events.told
-            self.clock.advance(1)
+            assert time.monotonic() < deadline, self._operator.events.told
+            self._operator.clock.advance(1)
             time.sleep(0.005)
 
-    def wait_for_state(self, field: str) -> None:
-        self.wait_for(lambda: getattr(self.scope.state.recording, field, None))
-
-    def stored(self, revision: int, *, behind: Snapshot | None = None) -> int:
-        """Wait until a revision is in the stretch behind a snapshot; that is the first one unless another is named."""
-        stretch = (behind or self.base).id
-        self.wait_for(lambda: any(span.recording_id == stretch and span.last >= revision for span in self.log.spans))
-        return revision
+    def wait_until_stored(self, revision: int, *, base: Snapshot | None = None) -> None:
+        """Wait until the revision is in the recording that starts at `base`, by default the first snapshot."""
+        recording_id = (base or self.base).id
+        self.advance_until(
+            lambda: any(span.recording_id == recording_id and span.last >= revision for span in self.log.spans)
+        )
 
 
 @pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RecordingWorld]:
-    """One revision is stored already."""
+def recorder(operator: OperatorHarness, monkeypatch: pytest.MonkeyPatch) -> Iterator[Recorder]:
+    """Provide a running recorder that has stored one revision after the first snapshot."""
     monkeypatch.setattr(jobs, "_FIRST_PAUSE_SECONDS", 0.01)
     for module in (changes, record):
         monkeypatch.setattr(module, "_POLL_SECONDS", 0.01)
     monkeypatch.setattr(segments, "_STORE_EVERY_SECONDS", 0.01)
-    world = RecordingWorld(tmp_path)
+    operator.share(EtcdDatabase.of_keys(200))
+    recorder = Recorder(operator, base=operator.take().snapshot)
+    recorder.start()
     try:
-        world.stored(world.write())
-        yield world
+        recorder.wait_until_stored(write_revisions(operator))
+        yield recorder
     finally:
-        world.recording.stop()
+        recorder.stop()
 
 
-def test_what_is_stored_is_counted(world: RecordingWorld) -> None:
-    """Each change once, also after this replica did not lead for a while."""
-    bend(world, "recording.stop; record").stored(world.cluster.commit((KEY, b"1"), (KEY + b"b", b"x")))
-    world.recording.stop()
-
-    place = {"cluster": "prod", "store": world.scope.labels["store"]}
-    stored = sum(segment.size_bytes for span in world.log.spans for segment in span.segments)
-    assert world.value("etcd_dr_changes_recorded_total", **place) == 3
-    assert world.value("etcd_dr_changes_stored_bytes_total", **place) == stored
+def write_revisions(operator: OperatorHarness, *, count: int = 1) -> int:
+    """Write to etcd, and return the last revision."""
+    for number in range(count):
+        operator.database.put(KEY, b"%d" % number)
+    operator.share(operator.database)
+    return operator.database.revision
 
 
-def test_a_log_that_a_snapshot_refutes_begins_anew_behind_it(world: RecordingWorld) -> None:
-    second = world.take().snapshot
+def assert_starts_a_new_recording(operator: OperatorHarness, recorder: Recorder) -> None:
+    recorder.advance_until(lambda: len(operator.events.of("recording.begun")) > 1)
+    revision = write_revisions(operator)
+    recorder.advance_until(lambda: any(span.last >= revision for span in recorder.log.spans))
 
-    world.digests.on_snapshot_committed(compared(second, world.base, agrees=False))
-    world.stored(world.write(), behind=second)
 
-    [gap] = world.events.of("recording.gap")
+def test_counts_each_change_once_even_after_the_recording_resumes(
+    operator: OperatorHarness, recorder: Recorder
+) -> None:
+    recorder.stop()
+    recorder.start()
+
+    recorder.wait_until_stored(operator.cluster.commit((KEY, b"1"), (KEY + b"b", b"x")))
+    recorder.stop()
+
+    stored_bytes = sum(segment.size_bytes for span in recorder.log.spans for segment in span.segments)
+    assert operator.metric("etcd_dr_changes_recorded_total", cluster="prod", store="main") == 3
+    assert operator.metric("etcd_dr_changes_stored_bytes_total", cluster="prod", store="main") == stored_bytes
+
+
+def test_restarts_from_a_snapshot_that_does_not_match_the_change_log(
+    operator: OperatorHarness, recorder: Recorder
+) -> None:
+    second = operator.take().snapshot
+
+    recorder.digests.on_snapshot_committed(compared(second, recorder.base, agrees=False))
+    recorder.wait_until_stored(write_revisions(operator), base=second)
+
+    [gap] = operator.events.of("recording.gap")
     assert "does not match snapshot" in str(gap.fields["reason"])
 
 
-def test_a_restored_cluster_carries_no_changes_of_the_time_before(world: RecordingWorld) -> None:
-    """Its revisions were used before: a moment of then is built on a snapshot of then."""
-    world.write(4)
-    before = world.database.copy()
-    last = world.stored(world.write(30))
-    bend(world, "cluster.elect None; wait_for_state failure")
+def test_restored_cluster_gets_a_separate_recording(operator: OperatorHarness, recorder: Recorder) -> None:
+    """The restored cluster reuses revisions, so an earlier point in time must be built from an earlier snapshot."""
+    write_revisions(operator, count=4)
+    before = operator.database.copy()
+    last = write_revisions(operator, count=30)
+    recorder.wait_until_stored(last)
+    operator.cluster.elect(None)
+    recorder.advance_until(lambda: recorder.state.failure)
 
-    world.share(before.copy(restored_at=before.revision - 3))
-    world.cluster.elect("m1")
-    world.wait_for(lambda: world.events.of("recording.gap"))
-    world.write(3)
-    world.wait_for(lambda: any(span.recording_id != world.base.id for span in world.log.spans))
+    operator.share(before.copy(restored_at=before.revision - 3))
+    operator.cluster.elect("m1")
+    recorder.advance_until(lambda: operator.events.of("recording.gap"))
+    write_revisions(operator, count=3)
+    recorder.advance_until(lambda: any(span.recording_id != recorder.base.id for span in recorder.log.spans))
 
-    assert world.log.at_revision(last - 5, world.catalog.snapshots).snapshot.id == world.base.id
-
-
-def test_the_next_snapshot_tells_that_the_store_was_away(world: RecordingWorld) -> None:
-    """The log is whole afterwards, and would else show nothing of it."""
-    bend(
-        world, "store.faults.is_gone=True; write; wait_for_state failure; clock.advance 60; store.faults.is_gone=False"
-    )
-    world.stored(world.database.revision)
-    world.wait_for(lambda: world.events.of("recording.works_again"))
-
-    *_, away = world.take(hooks=SnapshotHooks(changes=world.digests)).snapshot.manifest.changes.late
-
-    assert away.until - away.since >= timedelta(minutes=1)
+    assert recorder.log.at_revision(last - 5, operator.catalog.snapshots).snapshot.id == recorder.base.id
 
 
-def test_changes_make_room_in_a_full_store(world: RecordingWorld) -> None:
-    """They would wait until the disk here is full as well, though a snapshot is there that the policy gives up."""
+def test_next_snapshot_records_a_store_outage(operator: OperatorHarness, recorder: Recorder) -> None:
+    """The change log is complete after the outage, so it does not show the delay."""
+    operator.store.faults.is_gone = True
+    write_revisions(operator)
+    recorder.advance_until(lambda: recorder.state.failure)
+    operator.clock.advance(60)
+    operator.store.faults.is_gone = False
+    recorder.wait_until_stored(operator.database.revision)
+    recorder.advance_until(lambda: operator.events.of("recording.works_again"))
+
+    snapshot = operator.take(hooks=SnapshotHooks(changes=recorder.digests)).snapshot
+
+    outage = snapshot.manifest.changes.late[-1]
+    assert outage.until - outage.since >= timedelta(minutes=1)
+
+
+def test_prunes_a_full_store_to_save_changes(operator: OperatorHarness, recorder: Recorder) -> None:
+    """Otherwise, changes would be buffered until the local disk is full, although a snapshot has expired."""
     settings = {"retention": RetentionSection(keep_last=1), "changes": ChangesSection(enabled=True)}
-    world.scope.target = replace(world.scope.target, **settings)
-    world.scope.main.policy = world.scope.target.retention.policy
-    _, newest = world.take().snapshot, world.take().snapshot
-    world.store.faults.capacity_bytes = sum(len(world.store.body(key)) for key in world.store.keys)
+    operator.scope.target = replace(operator.scope.target, **settings)
+    operator.scope.main.policy = operator.scope.target.retention.policy
+    operator.take()
+    newest = operator.take().snapshot
+    operator.store.faults.capacity_bytes = sum(len(operator.store.body(key)) for key in operator.store.keys)
 
-    world.stored(world.write())
+    recorder.wait_until_stored(write_revisions(operator))
 
-    assert [each.id for each in world.catalog.snapshots] == [world.base.id, newest.id]
-
-
-def test_a_member_without_a_leader_is_left_until_there_is_one(world: RecordingWorld) -> None:
-    bend(world, "cluster.elect None; wait_for_state failure; cluster.elect m1").stored(world.write())
-
-    world.wait_for(lambda: world.scope.state.recording.failure is None)
-    state = world.scope.state.recording
-    assert (state.gap, state.recording_id, len(world.log.spans)) == (None, world.base.id, 1)
+    assert [snapshot.id for snapshot in operator.catalog.snapshots] == [recorder.base.id, newest.id]
 
 
-def test_without_leases_another_replica_records_once_the_log_stands_still(world: RecordingWorld) -> None:
-    """The one that led last goes on by itself; where it is gone, two minutes tell so."""
-    world.recording.stop()
-    ended_at, stop = world.log.newest.until, world.cancellation
+def test_resumes_without_a_gap_after_etcd_elects_a_leader(operator: OperatorHarness, recorder: Recorder) -> None:
+    operator.cluster.elect(None)
+    recorder.advance_until(lambda: recorder.state.failure)
+
+    operator.cluster.elect("m1")
+    recorder.wait_until_stored(write_revisions(operator))
+    recorder.advance_until(lambda: recorder.state.failure is None)
+
+    assert recorder.state.gap is None
+    assert recorder.state.recording_id == recorder.base.id
+    assert len(recorder.log.spans) == 1
+
+
+def test_standby_takes_over_a_stalled_recording_in_survival_mode(operator: OperatorHarness, recorder: Recorder) -> None:
+    """The previous leader normally keeps recording. It is presumed dead after two minutes without a segment."""
+    recorder.stop()
+    ended_at = recorder.log.newest.until
+    stop = operator.cancellation
     survivor = Term("prod", stop, stop, LeadershipMode.SURVIVAL, was_last_leader=False)
-    world.scope.leadership = FakeLeadership(LeadershipMode.SURVIVAL, term=survivor)
+    operator.scope.leadership = FakeLeadership(LeadershipMode.SURVIVAL, term=survivor)
 
-    bend(world, "write; record").stored(world.database.revision)
+    revision = write_revisions(operator)
+    recorder.start()
+    recorder.wait_until_stored(revision)
 
-    assert world.clock.now() - ended_at > timedelta(minutes=2)
-    assert len(world.log.spans) == 1
-
-
-def test_a_revision_that_no_member_sends_is_a_gap(world: RecordingWorld) -> None:
-    """Another try is made first; the event names the version, because old ones lose events."""
-    first = world.database.revision
-    world.feeds.left_out.add(first + 1)
-
-    world.write(2)
-    world.wait_for(lambda: world.events.of("recording.gap"))
-
-    missing, gap = world.events.of("recording.revision_missing"), world.events.of("recording.gap")[0]
-    assert [each.fields["revision"] for each in missing] == [first + 1]
-    assert (gap.fields["revision"], gap.fields["etcd_version"]) == (first, "3.5.30")
+    assert operator.clock.now() - ended_at > timedelta(minutes=2)
+    assert len(recorder.log.spans) == 1
 
 
-def test_a_snapshot_that_does_not_fit_is_not_followed_by_another_at_once(world: RecordingWorld) -> None:
-    """Each reads a whole database: the endpoints of two clusters, mixed up, must not cost one every second."""
-    world.recording.stop()
-    world.feeds = FakeChangeFeeds(other := FakeCluster.of_three())
-    other.hold(world.database)
-    other.cluster_id += 1
-    bend(world, "record").wait_for(lambda: len(world.catalog.snapshots) > 1)
+def test_revision_that_no_member_sends_is_reported_as_a_gap(operator: OperatorHarness, recorder: Recorder) -> None:
+    """The watch is retried first. The log includes the etcd version, because old versions lose watch events."""
+    first = operator.database.revision
+    operator.feeds.left_out.add(first + 1)
 
-    until = world.catalog.newest.taken_at + timedelta(seconds=40)
-    world.wait_for(lambda: world.clock.now() > until)
+    write_revisions(operator, count=2)
+    recorder.advance_until(lambda: operator.events.of("recording.gap"))
 
-    assert len(world.catalog.snapshots) == 2
+    assert [event.fields["revision"] for event in operator.events.of("recording.revision_missing")] == [first + 1]
+    gap = operator.events.of("recording.gap")[0]
+    assert gap.fields["revision"] == first
+    assert gap.fields["etcd_version"] == "3.5.30"
 
 
-@rows("is_archived", {"damaged": False, "in an archive tier, and etcd has compacted since": True})
-def test_a_log_whose_end_cannot_be_read_begins_anew(world: RecordingWorld, is_archived: bool) -> None:
-    """One object must not end the recording until retention removes it."""
-    world.recording.stop()
-    newest = world.log.spans[-1].segments[-1]
+def test_waits_before_replacing_a_base_snapshot_that_does_not_match(
+    operator: OperatorHarness, recorder: Recorder
+) -> None:
+    """A snapshot reads the entire database, so mixed-up endpoints of two clusters must not cause one every second."""
+    recorder.stop()
+    other_cluster = FakeCluster.of_three()
+    operator.feeds = FakeChangeFeeds(other_cluster)
+    other_cluster.hold(operator.database)
+    other_cluster.cluster_id += 1
+    recorder.start()
+    recorder.advance_until(lambda: len(operator.catalog.snapshots) > 1)
 
-    def refuse(_: str, key: str) -> None:
-        if key.endswith(str(newest.name)):
-            raise StoreError("lies in an archive tier", subject=key)
+    until = operator.catalog.newest.taken_at + timedelta(seconds=40)
+    recorder.advance_until(lambda: operator.clock.now() > until)
 
-    if is_archived:
-        world.store.faults.on_chunk = refuse
-        world.cluster.compact(world.database.revision)
-    else:
-        world.store.plant(f"{world.layout.recording(newest.recording_id)}{newest.name}", bytes(newest.size_bytes))
-    world.record()
+    assert len(operator.catalog.snapshots) == 2
 
-    world.wait_for(lambda: len(world.events.of("recording.begun")) > 1)
-    second = world.write()
-    world.wait_for(lambda: any(span.last >= second for span in world.log.spans))
+
+def test_restarts_if_the_last_segment_is_damaged(operator: OperatorHarness, recorder: Recorder) -> None:
+    """One unreadable object must not stop the recording until retention deletes the object."""
+    recorder.stop()
+    segment = recorder.log.spans[-1].segments[-1]
+    operator.store.plant(segment.key(operator.layout), bytes(segment.size_bytes))
+
+    recorder.start()
+
+    assert_starts_a_new_recording(operator, recorder)
+
+
+def test_restarts_if_the_last_segment_is_archived_and_etcd_has_compacted(
+    operator: OperatorHarness, recorder: Recorder
+) -> None:
+    recorder.stop()
+    segment = recorder.log.spans[-1].segments[-1]
+
+    def reject_archived_segment(_: str, key: str) -> None:
+        if key.endswith(str(segment.name)):
+            raise StoreError("the object is in an archive tier", subject=key)
+
+    operator.store.faults.on_chunk = reject_archived_segment
+    operator.cluster.compact(operator.database.revision)
+
+    recorder.start()
+
+    assert_starts_a_new_recording(operator, recorder)
 
 
 @pytest.mark.parametrize("ahead", [timedelta(days=365), timedelta(minutes=4)])
-def test_a_clock_that_was_ahead_is_not_waited_for(world: RecordingWorld, ahead: timedelta) -> None:
-    """Times never run backwards in a recording: it begins anew, and whoever comes next goes on there."""
-    true_time = world.clock.now
-    with pytest.MonkeyPatch.context() as wrong:
-        wrong.setattr(world.clock, "now", lambda: true_time() + ahead)
-        world.stored(world.write())
+def test_restarts_after_the_clock_is_set_back(operator: OperatorHarness, recorder: Recorder, ahead: timedelta) -> None:
+    """Timestamps never decrease within a recording. The next process must continue the new recording."""
+    true_time = operator.clock.now
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(operator.clock, "now", lambda: true_time() + ahead)
+        recorder.wait_until_stored(write_revisions(operator))
 
-    world.wait_for(lambda: any(span.recording_id != world.base.id for span in world.log.spans))
-    second = bend(world, "recording.stop; record").write()
-    world.wait_for(lambda: any(span.last >= second for span in world.log.spans))
+    recorder.advance_until(lambda: any(span.recording_id != recorder.base.id for span in recorder.log.spans))
+    recorder.stop()
+    recorder.start()
+    revision = write_revisions(operator)
+    recorder.advance_until(lambda: any(span.last >= revision for span in recorder.log.spans))
 
-    [anew] = [span for span in world.log.spans if span.recording_id != world.base.id]
-    assert anew.last == second
-    assert anew.since < anew.until <= world.clock.now()
-    assert world.events.of("recording.gap_ended")
+    [new_span] = [span for span in recorder.log.spans if span.recording_id != recorder.base.id]
+    assert new_span.last == revision
+    assert new_span.since < new_span.until <= operator.clock.now()
+    assert operator.events.of("recording.gap_ended")
 
 
-def test_what_the_disk_lost_is_read_from_etcd_again(world: RecordingWorld) -> None:
-    """It waited there for the store. Nothing incomplete is stored, and no gap is left."""
-    bend(world, "store.faults.is_gone=True; write; wait_for_state waiting_bytes")
-    for name in world.scratch.left_behind:
-        os.truncate(world.directory / "scratch" / name, 0)
+def test_changes_lost_from_the_disk_buffer_are_read_from_etcd_again(
+    operator: OperatorHarness, recorder: Recorder
+) -> None:
+    operator.store.faults.is_gone = True
+    write_revisions(operator)
+    recorder.advance_until(lambda: recorder.state.waiting_bytes)
+    for name in operator.scratch.left_behind:
+        os.truncate(operator.directory / "scratch" / name, 0)
 
-    bend(world, "store.faults.is_gone=False").stored(world.database.revision)
+    operator.store.faults.is_gone = False
+    recorder.wait_until_stored(operator.database.revision)
 
-    [span] = world.log.spans
+    [span] = recorder.log.spans
     for segment in span.segments:
-        _, payload = read_segment(world.archive, segment, decoder=world.decoder)
+        _, payload = read_segment(operator.archive, segment, decoder=operator.decoder)
         assert parse_payload(payload, segment.name.first).next_revision == segment.name.last + 1
-    assert not world.events.of("recording.gap")
+    assert not operator.events.of("recording.gap")

@@ -1,4 +1,4 @@
-"""The watch hears of requests for as long as the process lives, whatever the API does meanwhile."""
+"""The request watch keeps following requests despite Kubernetes API failures."""
 
 from __future__ import annotations
 
@@ -19,96 +19,122 @@ from fakes.leadership import FakeLeadership
 from fakes.request_api import FakeRequestApi
 from fakes.until import until
 
-GONE = ApiUnreachable("connection refused", subject="https://api")
-
-
-class ListeningWorld(FakeEnvironment):
-    """A watch of requests for snapshots, in its thread."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.api, self.registry, self.news = FakeRequestApi(self.clock), CollectorRegistry(), Event()
-        parts = RequestDependencies(
-            section=KubernetesSection(),
-            api=self.api,
-            context=self.context,
-            holder="here",
-            controllers={},
-            board=StatusBoard([]),
-            leadership=FakeLeadership(),
-            metrics=Counters(self.registry, REQUEST_COUNTERS),
-        )
-        self.watch = RequestWatch(RequestKind.SNAPSHOT, parts, on_change=self.news.set)
-
-    def ask(self, name: str) -> RequestResource:
-        return self.api.create(RequestSpec(RequestKind.SNAPSHOT, "prod", name))
-
-    def wait_for(self, *names: str) -> None:
-        """Return when the watch has told of news, and knows these requests."""
-        until(lambda: self.news.is_set() and {each.name for each in self.watch.resources()} == set(names))
-        self.news.clear()
-
-    @property
-    def is_followed(self) -> float | None:
-        return self.registry.get_sample_value("etcd_dr_requests_followed", {"kind": "EtcdSnapshot"})
+API_UNREACHABLE = ApiUnreachable("connection refused", subject="https://api")
 
 
 @pytest.fixture
-def world() -> Iterator[ListeningWorld]:
-    world = ListeningWorld()
-    yield world
-    world.watch.stop()
+def api(env: FakeEnvironment) -> FakeRequestApi:
+    return FakeRequestApi(env.clock)
 
 
-def test_what_comes_and_goes_is_heard_and_a_history_that_is_gone_is_listed_again(world: ListeningWorld) -> None:
-    early = world.ask("early")
-    world.watch.start()
-    world.wait_for("early")
-
-    world.ask("late")
-    world.wait_for("early", "late")
-    world.api.delete(early)
-    world.wait_for("late")
-    assert world.watch.list_count == 1
-    with world.api._mutex:
-        world.ask("meanwhile")
-        world.api.forget_history()
-    world.wait_for("late", "meanwhile")
-
-    assert world.events.of("requests.unheard") == []
+@pytest.fixture
+def registry() -> CollectorRegistry:
+    return CollectorRegistry()
 
 
-@pytest.mark.parametrize("failure", [GONE, ZeroDivisionError("not ours")], ids=["outage", "bug"])
-def test_failure_is_told_once_and_does_not_make_it_deaf(world: ListeningWorld, failure: Exception) -> None:
-    """One line at its beginning and one at its end, and a metric between."""
-    world.ask("waiting")
-    world.api.failure = failure
-    world.watch.start()
-    until(lambda: world.api.failures_met >= 2)
-    assert world.is_followed == 0
-
-    world.api.failure = None
-
-    world.wait_for("waiting")
-    until(lambda: world.events.of("requests.heard_again") and world.is_followed == 1)
-    [told] = world.events.of("requests.unheard")
-    assert ("bug" in str(told.fields.get("next_step"))) is (failure is not GONE)
+@pytest.fixture
+def changed() -> Event:
+    """Return the event that the watch sets after a change."""
+    return Event()
 
 
-def test_stop_does_not_wait_for_an_api_that_does_not_begin_to_answer(world: ListeningWorld) -> None:
-    """That would cost the process its clean end, and other replicas the wait for its leases."""
-    asked, ended = Event(), Event()
+@pytest.fixture
+def watch(
+    env: FakeEnvironment, api: FakeRequestApi, registry: CollectorRegistry, changed: Event
+) -> Iterator[RequestWatch]:
+    """Provide a watch of snapshot requests that has not been started."""
+    dependencies = RequestDependencies(
+        section=KubernetesSection(),
+        api=api,
+        context=env.context,
+        holder="here",
+        controllers={},
+        board=StatusBoard([]),
+        leadership=FakeLeadership(),
+        metrics=Counters(registry, REQUEST_COUNTERS),
+    )
+    watch = RequestWatch(RequestKind.SNAPSHOT, dependencies, on_change=changed.set)
+    yield watch
+    watch.stop()
 
-    def watch(*_: object, **__: object) -> None:
-        asked.set()
-        ended.wait(60)
-        raise GONE
 
-    world.api.watch = watch
-    world.watch.start()
-    assert asked.wait(60)
+def request_snapshot(api: FakeRequestApi, name: str) -> RequestResource:
+    return api.create(RequestSpec(RequestKind.SNAPSHOT, "prod", name))
 
-    has_ended = world.watch.stop()
 
-    ended.set()
-    assert not has_ended
+def wait_for_requests(watch: RequestWatch, changed: Event, names: set[str]) -> None:
+    """Wait until the watch has signaled a change and has cached exactly these requests."""
+    until(lambda: changed.is_set() and {resource.name for resource in watch.resources()} == names)
+    changed.clear()
+
+
+def followed_metric(registry: CollectorRegistry) -> float | None:
+    return registry.get_sample_value("etcd_dr_requests_followed", {"kind": "EtcdSnapshot"})
+
+
+def test_follows_changes_and_lists_again_if_the_history_has_expired(
+    env: FakeEnvironment, api: FakeRequestApi, changed: Event, watch: RequestWatch
+) -> None:
+    first = request_snapshot(api, "first")
+    watch.start()
+    wait_for_requests(watch, changed, {"first"})
+
+    request_snapshot(api, "second")
+    wait_for_requests(watch, changed, {"first", "second"})
+
+    api.delete(first)
+    wait_for_requests(watch, changed, {"second"})
+    assert watch.list_count == 1
+
+    with api._mutex:
+        request_snapshot(api, "third")
+        api.forget_history()
+    wait_for_requests(watch, changed, {"second", "third"})
+    assert env.events.of("requests.unheard") == []
+
+
+@pytest.mark.parametrize(
+    ("error", "is_bug"),
+    [pytest.param(API_UNREACHABLE, False, id="outage"), pytest.param(ZeroDivisionError("unexpected"), True, id="bug")],
+)
+def test_logs_a_failure_once_and_recovers(
+    env: FakeEnvironment,
+    api: FakeRequestApi,
+    registry: CollectorRegistry,
+    changed: Event,
+    watch: RequestWatch,
+    error: Exception,
+    is_bug: bool,
+) -> None:
+    request_snapshot(api, "waiting")
+    api.failure = error
+    watch.start()
+    until(lambda: api.failures_met >= 2)
+    assert followed_metric(registry) == 0
+
+    api.failure = None
+
+    wait_for_requests(watch, changed, {"waiting"})
+    until(lambda: env.events.of("requests.heard_again") and followed_metric(registry) == 1)
+    [event] = env.events.of("requests.unheard")
+    assert ("bug" in str(event.fields.get("next_step"))) is is_bug
+
+
+def test_stop_does_not_wait_for_a_hanging_api_call(api: FakeRequestApi, watch: RequestWatch) -> None:
+    """Waiting would prevent a clean shutdown, and other replicas would have to wait for the leases to expire."""
+    is_hanging = Event()
+    release = Event()
+
+    def hang(*_: object, **__: object) -> None:
+        is_hanging.set()
+        release.wait(60)
+        raise API_UNREACHABLE
+
+    api.watch = hang
+    watch.start()
+    assert is_hanging.wait(60)
+
+    has_thread_exited = watch.stop()
+
+    release.set()
+    assert not has_thread_exited

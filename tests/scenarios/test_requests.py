@@ -1,18 +1,18 @@
-"""Stories of requests: each is carried out once or not at all, and its answer arrives in the end.
-
-A row of REQUESTS has orders for a RequestWorld in which somebody has asked for the snapshot `now`. It says the phase of
-that request after them, the code of its failure, and how many snapshots the store has.
-"""
+"""Snapshot and drill requests run at most once, and their status is always updated eventually."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import replace
 from datetime import timedelta
+from itertools import count
 from pathlib import Path
 from typing import Any
 
-from builders.operator import DrillingWorld
+import pytest
+
+from builders.operator import OperatorHarness
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.operator.requests import (
@@ -24,287 +24,573 @@ from etcd_dr.domain.operator.requests import (
     running_status,
 )
 from etcd_dr.domain.snapshots.verification import VerificationOrigin
-from etcd_dr.errors import ApiDenied, ApiUnreachable
+from etcd_dr.errors import ApiDenied, ApiUnreachable, StoreFull
 from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.requests import RequestController, RequestDependencies
 from etcd_dr.ports.context import Cancellation
 from fakes.request_api import FakeRequestApi
 from fakes.toolset import GivenToolset
-from rows import bend, rows
 
 TTL = timedelta(days=1)
-PHASES = ("Completed", "Failed", "Refused", "Pending")
-ERRORS = {"gone": ApiUnreachable("refused", subject="https://api"), "denied": ApiDenied("no"), "bug": KeyError("ours")}
+API_UNREACHABLE = ApiUnreachable("connection refused", subject="https://api")
 
 
-class _Pool(ThreadPoolExecutor):
-    """Remembers what was begun, so that a test can wait for it."""
+class TrackingPool(ThreadPoolExecutor):
+    """Keeps its futures, so that a test can wait for them."""
 
     def __init__(self) -> None:
         super().__init__(1)
-        self.works: list[Future[Any]] = []
+        self.futures: list[Future[Any]] = []
 
-    def submit(self, *work: Any, **options: Any) -> Future[Any]:
-        self.works.append(super().submit(*work, **options))
-        return self.works[-1]
+    def submit(self, *args: Any, **kwargs: Any) -> Future[Any]:
+        self.futures.append(super().submit(*args, **kwargs))
+        return self.futures[-1]
 
 
-class RequestWorld(DrillingWorld):
-    """Requests over a fake API, without threads but those of their work.
+class RequestDriver:
+    """Runs a `RequestController` step by step, without its watch and reconcile threads.
 
-    `meanwhile` are orders that are carried out once when a snapshot begins, after its request was claimed.
+    The controller claims requests as `process-1`, and as `process-2` after a restart.
     """
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        self.api = FakeRequestApi(self.clock)
-        self.records, self.meanwhile, self._processes = 3, "", 0
-        self.new_process()
-
-    def new_process(self) -> None:
-        """Forget everything that a new process would not know, a wish to stop too."""
-        self.cancellation = CancellationSwitch()
-        self.leadership = SoleLeadership(["prod"], self.cancellation)
+    def __init__(self, operator: OperatorHarness, api: FakeRequestApi) -> None:
+        self._operator = operator
+        self._api = api
+        self._process_numbers = count(1)
         self.restart()
-        self._processes += 1
-        self.requests = RequestController(
+
+    def restart(self, *, max_records: int = 3) -> None:
+        """Start a new operator process, which also resets the cancellation."""
+        operator = self._operator
+        operator.cancellation = CancellationSwitch()
+        operator.leadership = SoleLeadership(["prod"], operator.cancellation)
+        operator.restart()
+        self._controller = RequestController(
             RequestDependencies(
-                section=KubernetesSection(records=self.records, ttl=TTL).model_copy(update={"resync": timedelta(0)}),
-                api=self.api,
-                context=self.context,
-                holder=f"process-{self._processes}",
-                controllers={"prod": self.controller},
-                board=self.board,
-                leadership=self.leadership,
-                metrics=Counters(self.metrics.registry, REQUEST_COUNTERS),
+                section=KubernetesSection(records=max_records, ttl=TTL).model_copy(update={"resync": timedelta(0)}),
+                api=self._api,
+                context=operator.context,
+                holder=f"process-{next(self._process_numbers)}",
+                controllers={"prod": operator.controller},
+                board=operator.board,
+                leadership=operator.leadership,
+                metrics=Counters(operator.metrics.registry, REQUEST_COUNTERS),
             )
         )
-        self._pool = self.requests._runner._pool = _Pool()
+        self._pool = TrackingPool()
+        self._controller._runner._pool = self._pool
 
-    def ask(self, name: str = "now", *, cluster: str = "prod", **options: Any) -> None:
-        """Create a request, as a user does: `rehearsal` is a drill, any other a snapshot."""
-        kind = RequestKind.DRILL if name == "rehearsal" else RequestKind.SNAPSHOT
-        self.asked = self.api.create(RequestSpec(kind, cluster, name, **options))
-
-    def claim(self, holder: str) -> None:
-        self.api.update_status(self.request, running_status(claimed_by=holder, at=self.clock.now()))
-
-    def touch(self, **changes: Any) -> None:
-        self.api.replace_as_it_is(replace(self.request, **changes))
-
-    def withdraw(self) -> None:
-        self.api.delete(self.request)
-
-    def break_api(self, error: str) -> None:
-        self.api.failure = ERRORS[error]
-
-    def hear(self) -> None:
-        """List what is there, as a watch would."""
-        for watch in self.requests.watches.values():
+    def sync_watches(self) -> None:
+        """Update the controller's cache of requests from the API."""
+        for watch in self._controller.watches.values():
             watch.list_and_watch()
 
-    def work(self, looks: int = 1) -> None:
-        """Decide on what was heard, and wait for what was begun."""
-        for _ in range(looks):
-            self.requests.reconcile()
-        wait(tuple(self._pool.works))
+    def reconcile(self, *, times: int = 1) -> None:
+        """Reconcile the cached requests, then wait for the jobs that were started."""
+        for _ in range(times):
+            self._controller.reconcile()
+        wait(tuple(self._pool.futures))
 
-    def go_on(self, rounds: int = 2) -> None:
-        """Hear and work, with an API that answers, so often that nothing is left to do."""
-        self.api.failure = None
-        bend(self, "hear; work; " * rounds)
+    def run(self, *, rounds: int = 2) -> None:
+        for _ in range(rounds):
+            self.sync_watches()
+            self.reconcile()
 
-    def tools(self, stop: Cancellation) -> GivenToolset:
-        orders, self.meanwhile = self.meanwhile, ""
-        bend(self, orders)
-        return super().tools(stop)
+    def during_next_snapshot(self, action: Callable[[], object]) -> None:
+        """Call `action` when the next snapshot starts, after its request has been claimed."""
+        operator = self._operator
 
-    @property
-    def request(self) -> RequestResource:
-        """The last one that was asked for, as it is now."""
-        return self.api.now(self.asked)
+        def tools(cancellation: Cancellation) -> GivenToolset:
+            operator.scope.tools = operator.tools
+            action()
+            return operator.tools(cancellation)
 
-    @property
-    def status(self) -> RequestStatus:
-        return self.api.statuses[self.asked.name]
+        operator.scope.tools = tools
 
-    @property
-    def shown(self) -> list[str]:
-        return sorted(each.name for each in self.api.list(RequestKind.SNAPSHOT).requests)
+    def fail_api_during_next_snapshot(self, error: Exception) -> None:
+        def fail_api() -> None:
+            self._api.failure = error
 
-
-API_GOES, STOPPED = "meanwhile='break_api gone'; hear; work", "meanwhile='cancellation.cancel SIGTERM'; hear; work"
-REQUESTS = {
-    "further looks and a new label begin nothing again": ("hear; work looks=2; touch; go_on 4", "Completed", "", 1),
-    "a watch that lags behind begins nothing again": ("hear; work; work", "Completed", "", 1),
-    "another process that claims first has it": ("hear; claim process-0; work", "Running", "", 0),
-    "a claim whose answer was lost is still ours": ("claim process-1; go_on", "Completed", "", 1),
-    "a label in the middle of the work does not cost the answer": ("meanwhile=touch; go_on", "Completed", "", 1),
-    "one that was deleted and asked anew is a wish of its own": (
-        "meanwhile=withdraw; hear; work; ask; clock.advance 60; go_on",
-        "Completed",
-        "",
-        2,
-    ),
-    "a death after the commit is settled from the store": (f"{API_GOES}; new_process; go_on", "Completed", "", 1),
-    "a death before the commit is said, and nothing begun": ("claim process-0; go_on", "Failed", "interrupted", 0),
-    "a stop gives it back": (STOPPED, "Pending", "", 0),
-    "and the next process takes it": (f"{STOPPED}; new_process; go_on", "Completed", "", 1),
-    "a failure carries its code": ("stop_etcd; go_on", "Failed", "etcd.no_usable_member", 0),
-    "a drill of something unknown": (
-        "go_on; ask rehearsal selector=deadbeef; go_on",
-        "Failed",
-        "snapshot.not_found",
-        1,
-    ),
-}
+        self.during_next_snapshot(fail_api)
 
 
-@rows("orders, phase, code, snapshots", REQUESTS)
-def test_request_is_carried_out_once(world: RequestWorld, orders: str, phase: str, code: str, snapshots: int) -> None:
-    request, stored = bend(world, f"ask; {orders}").request, world.catalog.snapshots
-
-    assert (request.phase.value, request.failure.code if request.failure else "", len(stored)) == (
-        phase,
-        code,
-        snapshots,
-    )
-    assert not code or request.failure.next_step
-    assert phase != "Completed" or request.result.snapshot_id == str(stored[-1].id)
-    assert phase != "Running" or request.claimed_by == "process-0"
-    assert code != "etcd.no_usable_member" or world.metric("snapshot_total result=failure") == 1
+@pytest.fixture
+def operator(tmp_path: Path) -> OperatorHarness:
+    operator = OperatorHarness(tmp_path, keys=100)
+    operator.enable_drills()
+    return operator
 
 
-def test_request_is_claimed_taken_proven_pinned_answered_and_counted(world: RequestWorld) -> None:
-    counts = [f"requests_answered_total kind=EtcdSnapshot phase={phase}" for phase in PHASES]
-    assert [world.metric(each) for each in counts] == [0, 0, 0, 0], "increase() would not see the first one"
-
-    status = bend(world, "ask note='upgrade to 1.34' wants_pin=True; go_on").status
-
-    [snapshot] = world.catalog.snapshots
-    assert (status.phase, status.claimed_by) == (RequestPhase.COMPLETED, "process-1")
-    assert (status.result.revision, status.result.proven) == (world.database.revision, "consistent")
-    holds = {each.name: each.holds for each in status.conditions}
-    assert holds == {"Accepted": True, "Stored": True, "Proven": True, "Failed": False}
-    assert snapshot.manifest.labels["note"] == snapshot.pin.reason == "upgrade to 1.34"
-    assert snapshot.manifest.reason == "on-demand"
-    assert [word.reason for word in world.api.kubernetes_events] == ["Started", "Completed"]
-    assert [world.metric(each) for each in counts] == [1, 0, 0, 0]
+@pytest.fixture
+def api(operator: OperatorHarness) -> FakeRequestApi:
+    return FakeRequestApi(operator.clock)
 
 
-def test_snapshot_whose_pin_is_refused_is_named(world: RequestWorld) -> None:
-    """It is in the store: nobody has to take another one."""
-    [snapshot] = bend(world, "fill_store pin.json; ask wants_pin=True; go_on").catalog.snapshots
-
-    assert f"etcd-dr snapshot pin {snapshot.id}" in world.status.failure.next_step
+@pytest.fixture
+def driver(operator: OperatorHarness, api: FakeRequestApi) -> RequestDriver:
+    return RequestDriver(operator, api)
 
 
-REFUSALS = {
-    "a cluster that nobody protects": ("ask cluster=staging", "UnknownCluster", "prod"),
-    "what a server without our schema let in": (
-        "ask; touch malformed='spec.pin is no bool'",
-        "InvalidSpec",
-        "spec.pin",
-    ),
-}
+def request_snapshot(
+    api: FakeRequestApi, name: str = "manual", *, cluster: str = "prod", **spec_fields: Any
+) -> RequestResource:
+    return api.create(RequestSpec(RequestKind.SNAPSHOT, cluster, name, **spec_fields))
 
 
-@rows("orders, reason, said", REFUSALS)
-def test_request_is_refused_with_its_reason(world: RequestWorld, orders: str, reason: str, said: str) -> None:
-    status = bend(world, f"{orders}; go_on").status
-
-    told = [(each.name, each.holds, each.reason) for each in status.conditions]
-    assert (status.phase, told) == (RequestPhase.REFUSED, [("Accepted", False, reason), ("Failed", True, reason)])
-    assert said in status.conditions[0].message
-    assert world.api.kubernetes_events[-1].severity == "Warning"
+def request_drill(api: FakeRequestApi, *, selector: str = "") -> RequestResource:
+    return api.create(RequestSpec(RequestKind.DRILL, "prod", "drill", selector=selector))
 
 
-def test_answer_waits_for_an_api_that_is_gone(world: RequestWorld) -> None:
-    bend(world, f"ask; {API_GOES}; work")
-    assert (world.request.phase, world.metric("requests_unreported")) == (RequestPhase.RUNNING, 1)
-
-    world.go_on()
-
-    assert (world.request.phase, world.metric("requests_unreported")) == (RequestPhase.COMPLETED, 0)
-    assert len(world.catalog.snapshots) == 1
+def bump_resource_version(api: FakeRequestApi, request: RequestResource) -> None:
+    """Simulate an unrelated edit, such as a new label."""
+    api.replace_as_it_is(api.now(request))
 
 
-WAITS = {
-    "RBAC refuses the claim": ("break_api denied", "error_code", "kubernetes.denied"),
-    "a bug while claiming": ("break_api bug", "next_step", "bug"),
-    "a bug while answering": ("meanwhile='break_api bug'", "next_step", "bug"),
-}
+def snapshot_resource_names(api: FakeRequestApi) -> list[str]:
+    return sorted(resource.name for resource in api.list(RequestKind.SNAPSHOT).requests)
 
 
-@rows("orders, field, said", WAITS)
-def test_error_is_told_and_costs_no_request_its_answer(world: RequestWorld, orders: str, field: str, said: str) -> None:
-    """A request that is held by a thread which has ended would say `Running` until the next start."""
-    bend(world, f"ask; hear; {orders}; work; go_on")
-
-    assert (world.request.phase, len(world.catalog.snapshots)) == (RequestPhase.COMPLETED, 1)
-    assert said in str(world.events.of("request.waits")[0].fields[field])
+def expected_record_names(operator: OperatorHarness) -> list[str]:
+    return [f"prod-{str(snapshot.id).lower()}" for snapshot in operator.catalog.snapshots]
 
 
-def test_finished_request_goes_after_its_time_and_its_snapshot_stays(world: RequestWorld) -> None:
-    world.ask("usual")
-    world.ask("short", ttl=timedelta(seconds=5))
-
-    assert {"usual", "short"} & {*bend(world, "go_on; clock.advance 10; go_on").shown} == {"usual"}
-    assert "usual" not in bend(world, f"clock.advance {TTL.total_seconds()}; go_on").shown
-    assert len(world.catalog.snapshots) == 2
-
-
-def test_answer_follows_what_is_learnt_later(world: RequestWorld) -> None:
-    """The snapshot of a request is drilled afterwards: its status says restorable, and is otherwise the same."""
-    before = bend(world, "ask; go_on").request
-
-    after = bend(world, "ask rehearsal; go_on 3").api.now(before)
-
-    assert after.result.proven == "restorable"
-    assert (after.phase, after.finished_at, after.claimed_by) == (before.phase, before.finished_at, before.claimed_by)
-    assert {each.name for each in world.api.statuses["now"].conditions} == {"Accepted", "Stored", "Proven", "Failed"}
+def assert_completed(operator: OperatorHarness, request: RequestResource, *, snapshot_count: int) -> None:
+    """Check that the request succeeded, and that its result is the newest snapshot in the store."""
+    snapshots = operator.catalog.snapshots
+    assert request.phase is RequestPhase.COMPLETED
+    assert request.failure is None
+    assert len(snapshots) == snapshot_count
+    assert request.result.snapshot_id == str(snapshots[-1].id)
 
 
-def records_of(world: RequestWorld) -> list[str]:
-    return [f"prod-{str(each.id).lower()}" for each in world.catalog.snapshots]
+def assert_failed(request: RequestResource, *, code: str) -> None:
+    assert request.phase is RequestPhase.FAILED
+    assert request.failure.code == code
+    assert request.failure.next_step
 
 
-def test_newest_snapshots_are_shown_up_to_a_limit_and_none_twice(world: RequestWorld) -> None:
-    bend(world, "take; " * 5 + "ask; clock.advance 60; go_on 3")
-
-    assert world.shown == ["now", *records_of(world)[-3:-1]]
-
-
-def test_records_are_a_cache_of_the_store(world: RequestWorld) -> None:
-    """A cluster at rest costs the API nothing; deleting a record loses nothing; `records: 0` takes all away."""
-    shown = bend(world, "take; take; take; controller.refresh; go_on").api.list(RequestKind.SNAPSHOT).requests
-    assert bend(world, "controller.refresh; go_on").api.list(RequestKind.SNAPSHOT).requests == shown
-
-    for record in shown:
-        world.api.delete(record)
-    assert bend(world, "go_on").shown == records_of(world) == sorted(each.name for each in shown)
-
-    for each in list(world.store.list(world.layout.folder(world.catalog.snapshots[0].id))):
-        world.store.delete(each.key)
-    assert bend(world, "controller.refresh; go_on").shown == sorted(each.name for each in shown)[1:]
-    assert bend(world, "records=0; new_process; controller.refresh; go_on").shown == []
+def assert_rejected(api: FakeRequestApi, request: RequestResource, *, reason: str, message_part: str) -> None:
+    status = api.statuses[request.name]
+    conditions = [(condition.name, condition.holds, condition.reason) for condition in status.conditions]
+    assert status.phase is RequestPhase.REFUSED
+    assert conditions == [("Accepted", False, reason), ("Failed", True, reason)]
+    assert message_part in status.conditions[0].message
+    assert api.kubernetes_events[-1].severity == "Warning"
 
 
-DRILLS = {
-    "the stored one is drilled the whole way": ("", [VerificationOrigin.STORED_OBJECT], 1),
-    "one that the store does not record still answers": ("fill_store", [], 1),
-    "without a key a fresh snapshot is drilled": ("lose_identity; clock.advance 60", [VerificationOrigin.SCRATCH], 2),
-}
+def reports_unsaved_result(status: RequestStatus) -> bool:
+    return any("could not be saved in the store" in condition.message for condition in status.conditions)
 
 
-@rows("orders, drilled, snapshots", DRILLS)
-def test_drill_says_what_it_found(
-    world: RequestWorld, orders: str, drilled: list[VerificationOrigin], snapshots: int
+def test_requested_snapshot_is_taken_verified_pinned_and_reported(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
 ) -> None:
-    status, stored = bend(world, f"take; {orders}; ask rehearsal; go_on").status, world.catalog.snapshots
+    def counts_by_phase() -> dict[str, float | None]:
+        return {
+            phase: operator.metric("etcd_dr_requests_answered_total", kind="EtcdSnapshot", phase=phase)
+            for phase in ("Completed", "Failed", "Refused", "Pending")
+        }
 
-    assert (status.phase, status.result.result) == (RequestPhase.COMPLETED, "passed")
-    assert (world.drilled, len(stored), status.result.snapshot_id) == (drilled, snapshots, str(stored[-1].id))
-    assert status.result.rto_seconds is not None or drilled == [VerificationOrigin.SCRATCH]
-    assert any("could not be saved in the store" in each.message for each in status.conditions) is not bool(drilled)
+    assert set(counts_by_phase().values()) == {0}, "increase() would miss the first request"
+    request = request_snapshot(api, note="upgrade to 1.34", wants_pin=True)
+
+    driver.run()
+
+    status = api.statuses[request.name]
+    assert status.phase is RequestPhase.COMPLETED
+    assert status.claimed_by == "process-1"
+    assert status.result.revision == operator.database.revision
+    assert status.result.proven == "consistent"
+    conditions = {condition.name: condition.holds for condition in status.conditions}
+    assert conditions == {"Accepted": True, "Stored": True, "Proven": True, "Failed": False}
+    [snapshot] = operator.catalog.snapshots
+    assert snapshot.manifest.labels["note"] == "upgrade to 1.34"
+    assert snapshot.pin.reason == "upgrade to 1.34"
+    assert snapshot.manifest.reason == "on-demand"
+    assert [event.reason for event in api.kubernetes_events] == ["Started", "Completed"]
+    assert counts_by_phase() == {"Completed": 1, "Failed": 0, "Refused": 0, "Pending": 0}
+
+
+def test_repeated_reconciliation_and_edits_do_not_rerun_a_request(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.sync_watches()
+
+    driver.reconcile(times=2)
+    bump_resource_version(api, request)
+    driver.run(rounds=4)
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+
+
+def test_lagging_watch_does_not_rerun_a_request(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.sync_watches()
+
+    driver.reconcile()
+    driver.reconcile()
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+
+
+def test_skips_a_request_that_another_process_claims_first(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.sync_watches()
+    api.update_status(request, running_status(claimed_by="other-process", at=operator.clock.now()))
+
+    driver.reconcile()
+
+    request = api.now(request)
+    assert request.phase is RequestPhase.RUNNING
+    assert request.claimed_by == "other-process"
+    assert request.failure is None
+    assert operator.catalog.snapshots == ()
+
+
+def test_runs_a_request_if_the_response_to_its_own_claim_was_lost(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    api.update_status(request, running_status(claimed_by="process-1", at=operator.clock.now()))
+
+    driver.run()
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+
+
+def test_reports_the_result_if_the_request_is_edited_while_it_runs(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.during_next_snapshot(lambda: bump_resource_version(api, request))
+
+    driver.run()
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+
+
+def test_recreated_request_with_the_same_name_gets_its_own_snapshot(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    original = request_snapshot(api)
+    driver.during_next_snapshot(lambda: api.delete(api.now(original)))
+    driver.run(rounds=1)
+
+    recreated = request_snapshot(api, original.name)
+    operator.clock.advance(60)
+    driver.run()
+
+    assert_completed(operator, api.now(recreated), snapshot_count=2)
+
+
+def test_crash_after_the_commit_is_resolved_from_the_store(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.fail_api_during_next_snapshot(API_UNREACHABLE)
+    driver.run(rounds=1)
+
+    driver.restart()
+    api.failure = None
+    driver.run()
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+
+
+def test_crash_before_the_commit_fails_the_request(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    api.update_status(request, running_status(claimed_by="crashed-process", at=operator.clock.now()))
+
+    driver.run()
+
+    assert_failed(api.now(request), code="interrupted")
+    assert operator.catalog.snapshots == ()
+
+
+def test_shutdown_returns_a_running_request_to_pending(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.during_next_snapshot(lambda: operator.cancellation.cancel("SIGTERM"))
+
+    driver.run(rounds=1)
+
+    assert api.now(request).phase is RequestPhase.PENDING
+    assert api.now(request).failure is None
+    assert operator.catalog.snapshots == ()
+
+
+def test_next_process_runs_a_request_that_was_released_at_shutdown(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.during_next_snapshot(lambda: operator.cancellation.cancel("SIGTERM"))
+    driver.run(rounds=1)
+
+    driver.restart()
+    driver.run()
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+
+
+def test_failed_request_reports_the_error_code(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    operator.stop_etcd()
+
+    driver.run()
+
+    assert_failed(api.now(request), code="etcd.no_usable_member")
+    assert operator.catalog.snapshots == ()
+    assert operator.metric("etcd_dr_snapshot_total", result="failure") == 1
+
+
+def test_failed_pin_reports_the_command_that_pins_the_snapshot(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    """The snapshot is in the store, so the user does not need to take another."""
+    operator.store.fail_key("pin.json", StoreFull("quota exceeded"))
+    request = request_snapshot(api, wants_pin=True)
+
+    driver.run()
+
+    [snapshot] = operator.catalog.snapshots
+    assert f"etcd-dr snapshot pin {snapshot.id}" in api.statuses[request.name].failure.next_step
+
+
+def test_rejects_a_request_for_an_unknown_cluster(api: FakeRequestApi, driver: RequestDriver) -> None:
+    request = request_snapshot(api, cluster="staging")
+
+    driver.run()
+
+    assert_rejected(api, request, reason="UnknownCluster", message_part="prod")
+
+
+def test_rejects_an_invalid_spec_that_the_api_server_did_not_validate(
+    api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    api.replace_as_it_is(replace(request, malformed="spec.pin is not a boolean"))
+
+    driver.run()
+
+    assert_rejected(api, request, reason="InvalidSpec", message_part="spec.pin")
+
+
+def test_reports_the_result_after_an_api_outage(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.fail_api_during_next_snapshot(API_UNREACHABLE)
+    driver.run(rounds=1)
+    driver.reconcile()
+    assert api.now(request).phase is RequestPhase.RUNNING
+    assert operator.metric("etcd_dr_requests_unreported") == 1
+
+    api.failure = None
+    driver.run()
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert operator.metric("etcd_dr_requests_unreported") == 0
+
+
+@pytest.mark.parametrize(
+    ("error", "log_field", "expected_text"),
+    [
+        pytest.param(ApiDenied("forbidden"), "error_code", "kubernetes.denied", id="denied by RBAC"),
+        pytest.param(KeyError("unexpected"), "next_step", "bug", id="unexpected error"),
+    ],
+)
+def test_failed_claim_is_logged_and_retried(
+    operator: OperatorHarness,
+    api: FakeRequestApi,
+    driver: RequestDriver,
+    error: Exception,
+    log_field: str,
+    expected_text: str,
+) -> None:
+    request = request_snapshot(api)
+    driver.sync_watches()
+    api.failure = error
+    driver.reconcile()
+
+    api.failure = None
+    driver.run()
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert expected_text in str(operator.events.of("request.waits")[0].fields[log_field])
+
+
+def test_unexpected_error_in_the_status_update_is_logged_and_retried(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    """Otherwise, the request would remain `Running` until the operator restarts."""
+    request = request_snapshot(api)
+    driver.fail_api_during_next_snapshot(KeyError("unexpected"))
+    driver.run(rounds=1)
+
+    api.failure = None
+    driver.run()
+
+    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert "bug" in str(operator.events.of("request.waits")[0].fields["next_step"])
+
+
+def test_deletes_a_finished_request_after_its_ttl_but_keeps_the_snapshot(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request_snapshot(api, "default-ttl")
+    request_snapshot(api, "short-ttl", ttl=timedelta(seconds=5))
+    driver.run()
+
+    operator.clock.advance(10)
+    driver.run()
+
+    assert "short-ttl" not in snapshot_resource_names(api)
+    assert "default-ttl" in snapshot_resource_names(api)
+
+    operator.clock.advance(TTL.total_seconds())
+    driver.run()
+
+    assert "default-ttl" not in snapshot_resource_names(api)
+    assert len(operator.catalog.snapshots) == 2
+
+
+def test_later_drill_updates_only_the_verification_level_of_a_request(
+    api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request = request_snapshot(api)
+    driver.run()
+    before = api.now(request)
+
+    request_drill(api)
+    driver.run(rounds=3)
+
+    after = api.now(request)
+    assert after.result.proven == "restorable"
+    assert after.phase is before.phase
+    assert after.finished_at == before.finished_at
+    assert after.claimed_by == before.claimed_by
+    conditions = api.statuses[request.name].conditions
+    assert {condition.name for condition in conditions} == {"Accepted", "Stored", "Proven", "Failed"}
+
+
+def test_each_of_the_three_newest_snapshots_has_exactly_one_resource(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    for _ in range(5):
+        operator.take()
+    request = request_snapshot(api)
+    operator.clock.advance(60)
+
+    driver.run(rounds=3)
+
+    assert snapshot_resource_names(api) == [request.name, *expected_record_names(operator)[-3:-1]]
+
+
+def test_records_are_a_cache_of_the_store(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    for _ in range(3):
+        operator.take()
+    operator.controller.refresh()
+    driver.run()
+    records = api.list(RequestKind.SNAPSHOT).requests
+    names = sorted(record.name for record in records)
+    assert names == expected_record_names(operator)
+
+    # An unchanged store causes no API writes.
+    operator.controller.refresh()
+    driver.run()
+    assert api.list(RequestKind.SNAPSHOT).requests == records
+
+    # Deleted records are recreated, and their snapshots are kept.
+    for record in records:
+        api.delete(record)
+    driver.run()
+    assert snapshot_resource_names(api) == expected_record_names(operator) == names
+
+    # The record of a deleted snapshot is removed.
+    for entry in list(operator.store.list(operator.layout.folder(operator.catalog.snapshots[0].id))):
+        operator.store.delete(entry.key)
+    operator.controller.refresh()
+    driver.run()
+    assert snapshot_resource_names(api) == names[1:]
+
+    # `records: 0` removes all records.
+    driver.restart(max_records=0)
+    operator.controller.refresh()
+    driver.run()
+    assert snapshot_resource_names(api) == []
+
+
+def test_drill_request_restores_the_stored_snapshot(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    operator.take()
+    request = request_drill(api)
+
+    driver.run()
+
+    status = api.statuses[request.name]
+    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert status.result.result == "passed"
+    assert status.result.rto_seconds is not None
+    assert operator.drill_origins() == [VerificationOrigin.STORED_OBJECT]
+    assert not reports_unsaved_result(status)
+
+
+def test_drill_request_completes_even_if_the_result_cannot_be_stored(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    operator.take()
+    operator.store.fail("put", StoreFull("quota exceeded"))
+    request = request_drill(api)
+
+    driver.run()
+
+    status = api.statuses[request.name]
+    assert_completed(operator, api.now(request), snapshot_count=1)
+    assert status.result.result == "passed"
+    assert status.result.rto_seconds is not None
+    assert operator.drill_origins() == []
+    assert reports_unsaved_result(status)
+
+
+def test_drill_request_takes_a_new_snapshot_without_an_identity(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    operator.take()
+    operator.remove_identity()
+    operator.clock.advance(60)
+    request = request_drill(api)
+
+    driver.run()
+
+    status = api.statuses[request.name]
+    assert_completed(operator, api.now(request), snapshot_count=2)
+    assert status.result.result == "passed"
+    assert operator.drill_origins() == [VerificationOrigin.SCRATCH]
+    assert not reports_unsaved_result(status)
+
+
+def test_drill_request_for_an_unknown_snapshot_fails(
+    operator: OperatorHarness, api: FakeRequestApi, driver: RequestDriver
+) -> None:
+    request_snapshot(api)
+    driver.run()
+    request = request_drill(api, selector="deadbeef")
+
+    driver.run()
+
+    assert_failed(api.now(request), code="snapshot.not_found")
+    assert len(operator.catalog.snapshots) == 1

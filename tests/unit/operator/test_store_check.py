@@ -14,10 +14,10 @@ from etcd_dr.operator.store_check import CHECK_INTERVAL, find_snapshot_problem
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> OperatorHarness:
-    world = OperatorHarness(tmp_path)
-    world.configure(scratch_dir=tmp_path)
-    return world
+def operator(tmp_path: Path) -> OperatorHarness:
+    operator = OperatorHarness(tmp_path)
+    operator.configure(scratch_dir=tmp_path)
+    return operator
 
 
 @pytest.mark.parametrize(
@@ -32,102 +32,109 @@ def world(tmp_path: Path) -> OperatorHarness:
     ],
 )
 def test_failed_check_reports_its_cause(
-    world: OperatorHarness, operation: str, error: StoreError, is_usable: bool
+    operator: OperatorHarness, operation: str, error: StoreError, is_usable: bool
 ) -> None:
-    world.store.fail(operation, error)
-    check = world.controller.store_check
+    operator.store.fail(operation, error)
+    check = operator.controller.store_check
 
     failure = check.run()
 
-    assert (failure.code, check.is_usable) == (error.code, is_usable)
+    assert failure.code == error.code
+    assert check.is_usable is is_usable
     assert error.message in failure.message
 
 
-def test_outage_is_reported_but_the_store_stays_usable(world: OperatorHarness) -> None:
-    check = world.controller.store_check
+def test_outage_is_reported_but_the_store_stays_usable(operator: OperatorHarness) -> None:
+    check = operator.controller.store_check
     assert check.run() is None
 
-    world.store.faults.is_gone = True
+    operator.store.faults.is_gone = True
 
-    assert (check.run().code, check.is_usable) == ("store.unreachable", True)
+    assert check.run().code == "store.unreachable"
+    assert check.is_usable
 
 
 @pytest.mark.parametrize(("error", "is_usable"), [(StoreUnreachable("timeout"), True), (StoreDenied("revoked"), False)])
 def test_restarted_container_tolerates_only_an_outage(
-    world: OperatorHarness, error: StoreError, is_usable: bool
+    operator: OperatorHarness, error: StoreError, is_usable: bool
 ) -> None:
-    world.controller.store_check.run()
-    world.restart()
-    world.store.fail("list", error)
+    operator.controller.store_check.run()
+    operator.restart()
+    operator.store.fail("list", error)
 
-    world.controller.store_check.run()
+    operator.controller.store_check.run()
 
-    assert world.controller.store_check.is_usable is is_usable
-
-
-def test_restart_with_other_store_settings_does_not_tolerate_an_outage(world: OperatorHarness) -> None:
-    world.controller.store_check.run()
-    world.configure(store=world.target.store.model_copy(update={"prefix": "other"}))
-    world.store.faults.is_gone = True
-
-    world.controller.store_check.run()
-
-    assert not world.controller.store_check.is_usable
+    assert operator.controller.store_check.is_usable is is_usable
 
 
-def test_operator_that_only_runs_drills_needs_no_write_access(world: OperatorHarness) -> None:
-    world.configure(schedule=None, drill=DrillSection(cron="@daily"))
-    world.store.fail("check_writable", StoreDenied("read-only credentials"))
-    check = world.controller.store_check
+def test_restart_with_other_store_settings_does_not_tolerate_an_outage(operator: OperatorHarness) -> None:
+    operator.controller.store_check.run()
+    operator.configure(store=operator.target.store.model_copy(update={"prefix": "other"}))
+    operator.store.faults.is_gone = True
 
-    assert (check.run().code, check.is_usable) == ("store.denied", True)
+    operator.controller.store_check.run()
+
+    assert not operator.controller.store_check.is_usable
 
 
-def test_repaired_store_becomes_usable_and_work_resumes_once(world: OperatorHarness) -> None:
-    check, repairs = world.controller.store_check, []
+def test_operator_that_only_runs_drills_needs_no_write_access(operator: OperatorHarness) -> None:
+    operator.configure(schedule=None, drill=DrillSection(cron="@daily"))
+    operator.store.fail("check_writable", StoreDenied("read-only credentials"))
+    check = operator.controller.store_check
+
+    assert check.run().code == "store.denied"
+    assert check.is_usable
+
+
+def test_repaired_store_becomes_usable_and_work_resumes_once(operator: OperatorHarness) -> None:
+    check = operator.controller.store_check
+    repairs = []
     check.on_repaired = lambda: repairs.append("repaired")
-    world.store.fail("list", StoreMisconfigured("the bucket does not exist"), times=2)
+    operator.store.fail("list", StoreMisconfigured("the bucket does not exist"), times=2)
 
     for _ in range(4):
         check.run()
 
-    assert (check.is_usable, repairs) == (True, ["repaired"])
-    assert len(world.events.of("store_check.failed")) == 1
+    assert check.is_usable
+    assert repairs == ["repaired"]
+    assert len(operator.events.of("store_check.failed")) == 1
 
 
-def test_repeated_requests_share_one_check(world: OperatorHarness) -> None:
+def test_repeated_requests_share_one_check(operator: OperatorHarness) -> None:
     with ThreadPoolExecutor() as pool:
         for _ in range(5):
-            world.controller.store_check.start(pool).result()
-        world.clock.advance(CHECK_INTERVAL.total_seconds())
-        world.controller.store_check.start(pool).result()
+            operator.controller.store_check.start(pool).result()
+        operator.clock.advance(CHECK_INTERVAL.total_seconds())
+        operator.controller.store_check.start(pool).result()
 
-    assert [operation for operation, _ in world.store.calls].count("check_writable") == 2
-
-
-def test_first_snapshot_must_finish_before_snapshots_count_as_stored(world: OperatorHarness) -> None:
-    world.controller.refresh()
-    world.controller.check_health()
-    assert find_snapshot_problem(world.scope.state, now=world.clock.now()).code == "operator.starting"
-
-    world.look_at_schedule()
-
-    assert find_snapshot_problem(world.scope.state, now=world.clock.now()) is None
+    assert [operation for operation, _ in operator.store.calls].count("check_writable") == 2
 
 
-def test_failed_snapshot_is_reported_although_the_store_passes_its_check(world: OperatorHarness) -> None:
-    world.store.fail("begin_upload", StoreMisconfigured("the proxy rejects large requests"))
+def test_first_snapshot_must_finish_before_snapshots_count_as_stored(operator: OperatorHarness) -> None:
+    operator.controller.refresh()
+    operator.controller.check_health()
+    assert find_snapshot_problem(operator.scope.state, now=operator.clock.now()).code == "operator.starting"
 
-    world.look_at_schedule()
+    operator.check_schedule()
 
-    assert world.controller.store_check.run() is None
-    assert "rejects large requests" in find_snapshot_problem(world.scope.state, now=world.clock.now()).message
+    assert find_snapshot_problem(operator.scope.state, now=operator.clock.now()) is None
 
 
-def test_unreachable_etcd_is_reported(world: OperatorHarness) -> None:
-    world.look_at_schedule()
-    world.stop_etcd()
+def test_failed_snapshot_is_reported_although_the_store_passes_its_check(operator: OperatorHarness) -> None:
+    operator.store.fail("begin_upload", StoreMisconfigured("the proxy rejects large requests"))
 
-    world.controller.check_health()
+    operator.check_schedule()
 
-    assert find_snapshot_problem(world.scope.state, now=world.clock.now()).message == "no etcd member is responding"
+    assert operator.controller.store_check.run() is None
+    assert "rejects large requests" in find_snapshot_problem(operator.scope.state, now=operator.clock.now()).message
+
+
+def test_unreachable_etcd_is_reported(operator: OperatorHarness) -> None:
+    operator.check_schedule()
+    operator.stop_etcd()
+
+    operator.controller.check_health()
+
+    assert (
+        find_snapshot_problem(operator.scope.state, now=operator.clock.now()).message == "no etcd member is responding"
+    )

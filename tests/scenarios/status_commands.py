@@ -1,0 +1,150 @@
+"""The commands that evaluate a cluster, wired as in the CLI but with fake members, nodes and store."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from builders.operator import OperatorHarness
+from etcd_dr.cli.health import SnapshotFactsReader
+from etcd_dr.cli.readiness import evaluate_store_readiness
+from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.findings.evaluation import evaluate
+from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.etcd import LaunchConfig
+from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.nodes.talos import STATIC_PODS, TalosResource
+from etcd_dr.domain.readiness.kit import KitResult
+from etcd_dr.domain.readiness.verdict import Readiness, ReadinessSeverity
+from etcd_dr.errors import StoreError
+from etcd_dr.wiring.recovery import kit_ports
+from etcd_dr.workflows.health.check_health import HealthMonitor
+from etcd_dr.workflows.health.observe_cluster import ClusterObserver
+from etcd_dr.workflows.nodes.access import check_node_access
+from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_hosts, examine_talos
+from etcd_dr.workflows.readiness.kit import check_kit
+from etcd_dr.workflows.readiness.settings import read_store
+from fakes.clock import UnhurriedClock
+from fakes.control_plane import FakeControlPlane
+from fakes.etcd import FakeMember
+from fakes.restorer import FakeRestorer
+from fakes.talos import FakeFleet
+from fakes.throwaway_member import FakeMemberHost
+
+SeverityByCode = dict[str, Severity]
+
+
+class StatusCommands:
+    """Runs the commands with the configuration, store and members of an operator."""
+
+    def __init__(self, operator: OperatorHarness) -> None:
+        self._operator = operator
+        self._clock = UnhurriedClock(operator.clock)
+
+    def health(self) -> SeverityByCode:
+        """Return the findings of `etcd-dr health`."""
+        monitor = HealthMonitor(cluster="prod", observer=self._observer(), events=self._operator.events)
+        return _severity_by_code(monitor.run_round(self._snapshot_facts()).findings)
+
+    def doctor_with_endpoints(self, *, platform: str) -> SeverityByCode:
+        """Return the findings of `etcd-dr doctor` over SSH. With etcd endpoints, it also runs a health check."""
+        observation = examine_hosts(
+            [_HealthyNode(member) for member in self._operator.cluster.members],
+            platform=platform,
+            clock=self._clock,
+            deadline=60.0,
+            etcd=EtcdCheckOptions(self._observer().observe),
+            snapshots=self._snapshot_facts(),
+        )
+        return _severity_by_code(evaluate(observation))
+
+    def doctor_without_endpoints(self) -> SeverityByCode:
+        """Return the findings of `etcd-dr doctor` without a health check."""
+        observation = examine_hosts(
+            [], platform="systemd", clock=self._clock, deadline=60.0, snapshots=self._snapshot_facts()
+        )
+        return _severity_by_code(evaluate(observation))
+
+    def doctor_on_talos(self) -> SeverityByCode:
+        """Return the findings of `etcd-dr doctor` for three healthy Talos nodes."""
+        fleet = FakeFleet.healthy(3)
+        for address in fleet.nodes():
+            for pod in ("kube-apiserver", "kube-controller-manager", "kube-scheduler"):
+                fleet[address].published[STATIC_PODS.type, pod] = TalosResource(STATIC_PODS, pod)
+        observation = examine_talos(
+            fleet, fleet.nodes(), probe=_OpenPorts(), clock=self._clock, deadline=60.0, snapshots=self._snapshot_facts()
+        )
+        return _severity_by_code(evaluate(observation))
+
+    def readiness(self) -> set[str]:
+        """Return the problem codes of `etcd-dr readiness`, or the error code if the store cannot be read."""
+        nodes = check_node_access(FakeControlPlane.of("m1", "m2", "m3"))
+        try:
+            readiness = evaluate_store_readiness(read_store(self._operator.target, self._operator.archive), nodes=nodes)
+        except StoreError as error:
+            return {error.code}
+        return _problem_codes(readiness)
+
+    def status_page(self) -> tuple[SeverityByCode, set[str]]:
+        """Refresh the operator, and return the findings and the readiness problem codes on its status page."""
+        operator = self._operator
+        operator.controller.refresh()
+        operator.controller.check_health()
+        state = operator.scope.state
+        return _severity_by_code(state.report.findings), _problem_codes(state.readiness(operator.clock.now()))
+
+    def kit_check(self) -> set[str]:
+        """Return the names of the checks of `etcd-dr kit check` that warn or fail."""
+        operator = self._operator
+        ports = replace(
+            kit_ports(operator.target, operator.archive, {}),
+            decoder=lambda: operator.decoder,
+            restorer=FakeRestorer(),
+            host=FakeMemberHost(),
+            check_nodes=lambda: check_node_access(FakeControlPlane.of("m1", "m2", "m3")),
+        )
+        checks = check_kit(operator.directory, ports=ports)
+        return {check.name for check in checks if check.result in (KitResult.WARNING, KitResult.FAILED)}
+
+    def _observer(self) -> ClusterObserver:
+        return ClusterObserver(self._operator.connector, None, clock=self._clock)
+
+    def _snapshot_facts(self) -> SnapshotFacts:
+        return SnapshotFactsReader(self._operator.target, self._operator.archive).read()
+
+
+def _severity_by_code(findings: tuple[Finding, ...]) -> SeverityByCode:
+    return {finding.code: finding.severity for finding in findings}
+
+
+def _problem_codes(readiness: Readiness) -> set[str]:
+    return {reason.code for reason in readiness.reasons if reason.severity is not ReadinessSeverity.NOTE}
+
+
+class _HealthyNode:
+    """An `ExaminedNode` whose etcd configuration matches the member list."""
+
+    def __init__(self, member: FakeMember) -> None:
+        self.name = member.name
+        self._member = member
+
+    def examine(self, *, reads_log: bool = False, deadline: float) -> NodeReport:
+        urls = ",".join(self._member.row.peer_urls)
+        settings = {"name": self.name, "initial-advertise-peer-urls": urls}
+        etcd = LaunchConfig(self.name, "/var/lib/etcd", tuple(self._member.row.peer_urls), (), settings=settings)
+        return NodeReport(
+            self.name, hostname=self.name, etcd=etcd, etcd_version=self._member.version, is_running=self._member.is_up
+        )
+
+    def close(self) -> None:
+        pass
+
+
+class _OpenPorts:
+    """A `PortProbe` for which every port is open and all certificates have the same CA."""
+
+    def is_open(self, host: str, port: int, *, deadline: float) -> ProbeResult[bool]:
+        return ProbeResult(value=True)
+
+    def authority(self, host: str, port: int, *, deadline: float) -> ProbeResult[str]:
+        return ProbeResult("aa")
