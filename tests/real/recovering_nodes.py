@@ -1,4 +1,4 @@
-"""A real cluster on local nodes as the recover commands see it: a configuration file, a store, and what befalls it."""
+"""A real etcd cluster on local nodes, with a configuration file and a store, for tests of the recovery commands."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from real.slow_machine import PATIENT
 
 PROGRAM = (sys.executable, "-m", "etcd_dr.cli")
 
-# It gives up after two minutes: nobody ends what is held by a run that was killed.
+# The wrapper exits after two minutes, so that a killed test run does not leak it.
 _WAITING_ETCD = """\
 #!/bin/sh
 left=1200
@@ -35,46 +35,46 @@ exec {etcd} "$@"
 """
 
 
-class Conversation(pexpect.spawn):  # type: ignore[type-arg]  # a class is no generic one at run time
-    """A program at a terminal, which says how it ended where it ended before its time."""
+class Conversation(pexpect.spawn):  # type: ignore[type-arg]  # the class is not generic at run time
+    """A program in a pseudo-terminal. If it exits unexpectedly, the failure shows its exit status and last output."""
 
-    def expect(self, pattern: Any, *words: Any, **options: Any) -> int:
+    def expect(self, pattern: Any, *args: Any, **options: Any) -> int:
         try:
-            return int(super().expect(pattern, *words, **options))
-        except pexpect.EOF as ended:
-            said = self.before
+            return int(super().expect(pattern, *args, **options))
+        except pexpect.EOF as error:
+            output = self.before
             self.close()
-            how = f"status {self.exitstatus}, signal {self.signalstatus}"
-            raise AssertionError(f"it ended ({how}) before it said {pattern!r}; its last words: {said!r}") from ended
+            status = f"status {self.exitstatus}, signal {self.signalstatus}"
+            raise AssertionError(f"the program exited ({status}) before printing {pattern!r}: {output!r}") from error
 
-    def answer(self, question: str, said: str) -> None:
-        """Wait for a question, with the choices behind it, and answer it."""
-        self.expect(rf"{question}[^)]*\): ")
-        self.sendline(said)
+    def answer(self, prompt: str, response: str) -> None:
+        """Wait for a prompt and its list of choices, and type the response."""
+        self.expect(rf"{prompt}[^)]*\): ")
+        self.sendline(response)
 
     def confirmation(self) -> str:
-        """Skip the details of the plan, and return what is to be typed to begin."""
+        """Skip the details of the plan, and return the text that confirms it."""
         self.answer("to show every step", "")
         self.expect(r"the plan digest \(([^)]*)\): ")
         return str(self.match.group(1))
 
-    def status_after(self, last_words: str) -> int | None:
-        self.expect(last_words)
+    def status_after(self, final_output: str) -> int | None:
+        self.expect(final_output)
         self.expect(pexpect.EOF)
         self.close()
         return self.exitstatus  # type: ignore[no-any-return]
 
 
 class Nodes:
-    """A cluster on local nodes with a configuration file, and what happens to it."""
+    """A cluster on local nodes, and a CLI that is configured to manage it."""
 
     def __init__(self, cluster: LocalCluster, directory: Path, *, encryption: dict[str, Any] | None = None) -> None:
         self.cluster = cluster
         self.directory = directory
         self.cli: CommandLine = command_line(cluster, directory)
         tls = cluster.client_tls
-        login = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
-        etcd = {"endpoints": list(cluster.endpoints), **login}
+        tls_files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
+        etcd = {"endpoints": list(cluster.endpoints), **tls_files}
         nodes = {"platform": "local", "local": {"root": str(cluster.write_node_files(directory / "nodes"))}}
         self.document: dict[str, Any] = {
             "clusters": [{"name": "prod", "store": "here", "etcd": etcd, "control_plane": nodes, "health": PATIENT}],
@@ -88,24 +88,24 @@ class Nodes:
         self.cli.environment["PATH"] = os.environ["PATH"]
 
     def write(self) -> None:
-        """Write the configuration file; JSON is YAML, and needs no library to be written."""
+        """Write the configuration file as JSON, which is valid YAML."""
         (self.directory / "etcd-dr.yaml").write_text(json.dumps(self.document))
 
-    def plan(self, *words: str) -> Path:
-        """Make a plan and return its file."""
-        done = self.cli("recover", "plan", *words, "-o", "json")
-        assert done.status == 0, done.err
+    def plan(self, *args: str) -> Path:
+        """Create a plan, and return the path of the plan file."""
+        result = self.cli("recover", "plan", *args, "-o", "json")
+        assert result.status == 0, result.err
         path = self.directory / "plan.json"
-        path.write_text(done.out)
+        path.write_text(result.out)
         return path
 
-    def recover(self, *words: str) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Make a plan and carry it out; return the plan, and what the run has answered."""
-        path = self.plan(*words)
-        done = self.cli("recover", "run", "--plan", path, "--yes", "-o", "json")
-        assert done.status == 0, done.err
-        assert done.document["state"] == "finished"
-        return json.loads(path.read_text()), done.document
+    def recover(self, *args: str) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Create and run a plan. Return the plan and the JSON output of the run."""
+        path = self.plan(*args)
+        result = self.cli("recover", "run", "--plan", path, "--yes", "-o", "json")
+        assert result.status == 0, result.err
+        assert result.document["state"] == "finished"
+        return json.loads(path.read_text()), result.document
 
     def fill_and_save(self) -> None:
         with self.cluster.gateway() as gateway:
@@ -122,35 +122,36 @@ class Nodes:
             self.cluster.member(name).stop()
 
     def change_command(self, name: str, change: Callable[[list[str]], list[str]]) -> None:
-        """Change the words that a node starts etcd with."""
-        described = self.directory / "nodes" / name / "node.json"
-        node = json.loads(described.read_text())
-        described.write_text(json.dumps({**node, "etcd": change(node["etcd"])}))
+        """Change the command line that a node uses to start etcd."""
+        node_file = self.directory / "nodes" / name / "node.json"
+        node = json.loads(node_file.read_text())
+        node_file.write_text(json.dumps({**node, "etcd": change(node["etcd"])}))
 
     @contextlib.contextmanager
     def held_at_start(self, name: str) -> Iterator[None]:
-        """Hold a run where it starts this member's etcd; what was held there has become etcd afterwards."""
-        gate, program = self.directory / f"{name}-waits", self.directory / f"{name}-etcd"
+        """Block a recovery when it starts this member. On exit, wait until the blocked wrapper has executed etcd."""
+        gate = self.directory / f"{name}-waits"
+        program = self.directory / f"{name}-etcd"
         etcd = str(self.cluster.binaries.etcd)
         program.write_text(_WAITING_ETCD.format(gate=shlex.quote(str(gate)), etcd=shlex.quote(etcd)))
         program.chmod(0o755)
         gate.touch()
-        self.change_command(name, lambda words: [str(program), *words[1:]])
+        self.change_command(name, lambda args: [str(program), *args[1:]])
         try:
             yield
         finally:
             gate.unlink()
-            while (held := find_process(lambda words: words[1:2] == (str(program),))) is not None:
-                held.close()
+            while (wrapper := find_process(lambda args: args[1:2] == (str(program),))) is not None:
+                wrapper.close()
                 time.sleep(0.02)
 
-    def spawn(self, *words: str, term: str = "dumb") -> Conversation:
+    def spawn(self, *args: str, term: str = "dumb") -> Conversation:
         environment = {**os.environ, "TERM": term}
         terminal = {"encoding": "utf-8", "timeout": 120, "dimensions": (40, 80)}
-        return Conversation(PROGRAM[0], [*PROGRAM[1:], *words], cwd=str(self.directory), env=environment, **terminal)
+        return Conversation(PROGRAM[0], [*PROGRAM[1:], *args], cwd=str(self.directory), env=environment, **terminal)
 
     def is_running(self, name: str) -> bool:
-        found = find_process(etcd_data_dir_matcher(self.cluster.member(name).data_dir))
-        if found is not None:
-            found.close()
-        return found is not None
+        process = find_process(etcd_data_dir_matcher(self.cluster.member(name).data_dir))
+        if process is not None:
+            process.close()
+        return process is not None

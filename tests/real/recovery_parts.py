@@ -1,4 +1,4 @@
-"""The real parts that a recovery works with, for stories that call its workflows and not the command."""
+"""Real adapters for tests that call the recovery workflows directly, and a CLI that crashes on demand."""
 
 from __future__ import annotations
 
@@ -19,36 +19,39 @@ from real.snapshot_rig import SnapshotRig
 
 LAYOUT = ClusterLayout(prefix="backups", cluster="prod")
 CALL_SECONDS = 5.0
-"""A busy machine is no member that is down, and who asks one without a quorum waits for as long as this."""
-# The command, with a SIGKILL as soon as an entry is kept here: the store would link it into its folder next.
-DYING = """
+"""Long enough for a busy machine, but short, because each request to a member without quorum takes this long."""
+# Runs the CLI, and kills it after a journal entry is written locally but before the entry is linked into the store. The
+# first argument is the number of the entry.
+CRASHING_CLI = """
 import os, signal, sys
 from etcd_dr.cli import main
 last = f"{int(sys.argv.pop(1)):06d}.json"
-sys.addaudithook(lambda event, said: event == "os.link" and said[1] == last and os.kill(os.getpid(), signal.SIGKILL))
+sys.addaudithook(lambda event, args: event == "os.link" and args[1] == last and os.kill(os.getpid(), signal.SIGKILL))
 main()
 """
 
 
-def recovery_ports(rig: SnapshotRig, connector: GrpcEtcdConnector, plane: ControlPlane, state: Path) -> RecoveryPorts:
+def recovery_ports(
+    snapshots: SnapshotRig, connector: GrpcEtcdConnector, plane: ControlPlane, state: Path
+) -> RecoveryPorts:
     root = state / "prod" / "recoveries"
     tools = GivenToolset(
         connector=connector,
-        store=rig.store,
+        store=snapshots.store,
         layout=LAYOUT,
-        encoder=rig.encoder,
-        decoder=rig.decoder,
-        restorer=EtcdutlRestorer(InstalledPrograms([rig.cluster.binaries.etcd.parent])),
+        encoder=snapshots.encoder,
+        decoder=snapshots.decoder,
+        restorer=EtcdutlRestorer(InstalledPrograms([snapshots.cluster.binaries.etcd.parent])),
         files=AtomicFileSink(),
-        scratch=rig.scratch,
-        context=rig.context,
+        scratch=snapshots.scratch,
+        context=snapshots.context,
     )
     return RecoveryPorts(
         tools=tools,
         etcd=connector,
         control_plane=plane,
-        journal=MirroredJournal(DirectoryJournal(root), StoreJournal(rig.archive), rig.context),
+        journal=MirroredJournal(DirectoryJournal(root), StoreJournal(snapshots.archive), snapshots.context),
         workspaces=LocalWorkDirectories(root),
-        pause=CancellablePause(rig.cancellation),
+        pause=CancellablePause(snapshots.cancellation),
         limits=RecoveryLimits(call_deadline=CALL_SECONDS, poll_interval_seconds=0.1),
     )

@@ -1,8 +1,10 @@
-"""A real cluster on local nodes, its snapshots, disasters, and the workflows that recover from them.
+"""Runs the recovery workflows against a real cluster on local nodes.
 
-with RecoveryRig(cluster, tmp_path) as rig:
-    bend(rig, "fill 20; take_snapshot; wipe m1 m2 m3")
-    outcome = rig.run(rig.advised_plan())
+with RecoveryDriver(cluster, tmp_path) as driver:
+    driver.fill(20)
+    driver.take_snapshot()
+    driver.wipe("m1", "m2", "m3")
+    outcome = driver.run(driver.recommended_plan())
 """
 
 from __future__ import annotations
@@ -56,11 +58,14 @@ from real.recovering_nodes import Nodes
 from real.recovery_parts import CALL_SECONDS, LAYOUT, recovery_ports
 from real.snapshot_rig import SnapshotRig, wait_until_applied
 
-BY = "test@here"
+AUTHOR = "test@here"
 
 
 class RecoveryRig(Nodes):
-    """The command sees the same cluster and store. Every etcd that was started on its nodes is ended at the end."""
+    """Calls the recovery workflows directly.
+
+    The CLI uses the same cluster and store. On exit, all members on local nodes are stopped.
+    """
 
     def __init__(
         self,
@@ -91,13 +96,13 @@ class RecoveryRig(Nodes):
         self._opened.close()
         if self.control is None:
             self.end_all()
-        self.forget_state()
+        self.delete_local_state()
 
     def fill(self, keys: int) -> int:
-        """Write new keys and return the revision of the last one, which every member that runs then has.
+        """Write new keys, wait until every running member has applied them, and return the last revision.
 
-        An election that a member's end began is waited for, and so is a member that lags: a write is acknowledged when
-        a majority has it, which need not be the one that a test leaves alive.
+        A write is acknowledged by a majority, which might not include the member that the test keeps alive. If an
+        election is in progress, this waits for it first.
         """
         running = [member for member in self.cluster.members if member.is_running]
         running[0].wait_until_healthy()
@@ -112,45 +117,57 @@ class RecoveryRig(Nodes):
     def take_snapshot(self) -> Snapshot:
         return self.snapshots.take().snapshot
 
+    def start(self, *names: str) -> None:
+        for name in names:
+            self.cluster.member(name).start()
+
+    def wait_until_healthy(self, *names: str) -> None:
+        for name in names:
+            self.cluster.member(name).wait_until_healthy()
+
     def start_with_config_file(self, name: str, config: Path, **changes: str | None) -> None:
-        """Start a member anew with all its settings in a file; None takes one out."""
+        """Restart a member with its settings in a configuration file. A value of None removes a setting."""
         member = self.cluster.member(name)
         etcd, *flags = member.settings.command_line(self.cluster.binaries.etcd)
         settings: dict[str, Any] = {}
         for flag, _, value in (flag.removeprefix("--").partition("=") for flag in flags):
-            is_peers = flag.startswith("peer-")
+            is_peer_flag = flag.startswith("peer-")
             is_tls = flag.endswith(("cert-file", "key-file", "ca-file", "cert-auth"))
-            section = f"{'peer' if is_peers else 'client'}-transport-security"
-            into = settings.setdefault(section, {}) if is_tls else settings
-            into[flag.removeprefix("peer-") if is_tls else flag] = (int(value) if value.isdigit() else value) or True
+            section = f"{'peer' if is_peer_flag else 'client'}-transport-security"
+            target = settings.setdefault(section, {}) if is_tls else settings
+            target[flag.removeprefix("peer-") if is_tls else flag] = (int(value) if value.isdigit() else value) or True
         settings |= {flag.replace("_", "-"): value for flag, value in changes.items()}
         config.write_text(json.dumps({flag: value for flag, value in settings.items() if value is not None}))
         member.stop()
-        # etcd ignores the flag beside the file; by it the process is found.
+        # etcd ignores --data-dir if it has a configuration file, but the flag identifies the process.
         self.change_command(name, lambda _: [etcd, f"--config-file={config}", f"--data-dir={member.data_dir}"])
         [node] = [node for node in self._plane().nodes if node.name == name]
-        node.start_etcd(recovery_id="by-hand", deadline=20.0)
+        node.start_etcd(recovery_id="manual", deadline=20.0)
         member.wait_until_healthy()
 
     def end_all(self) -> None:
-        """End every etcd on these nodes, whoever started it."""
+        """Stop every etcd process on these nodes, including the processes that a recovery started."""
         self.cluster.kill()
         for member in self.cluster.members:
-            while (found := find_process(etcd_data_dir_matcher(member.data_dir))) is not None:
-                with found:
-                    found.terminate(until=time.monotonic() + 20, check=lambda: None)
+            while (process := find_process(etcd_data_dir_matcher(member.data_dir))) is not None:
+                with process:
+                    process.terminate(until=time.monotonic() + 20, check=lambda: None)
 
-    def forget_state(self) -> None:
-        """Be another machine, which has only the store. That also frees 64 MB for each WAL that etcdutl allocated."""
+    def delete_local_state(self) -> None:
+        """Delete the local state, to simulate another machine that has only the store.
+
+        This also frees the 64 MB that etcdutl allocates for each WAL.
+        """
         shutil.rmtree(self.directory / "state", ignore_errors=True)
 
-    # Recovering
+    # Recovery
 
-    def survey(self) -> AssessmentResult:
-        connector, patient = self._connector(), ObserveOptions(deadline_seconds=CALL_SECONDS)
+    def assess(self) -> AssessmentResult:
+        connector = self._connector()
+        options = ObserveOptions(deadline_seconds=CALL_SECONDS)
         ports = AssessPorts(
             context=self.snapshots.context,
-            observer=ClusterObserver(connector, None, clock=SystemClock(), options=patient),
+            observer=ClusterObserver(connector, None, clock=SystemClock(), options=options),
             connector=connector,
             control_plane=self._plane(),
             archive=self.snapshots.archive,
@@ -158,91 +175,99 @@ class RecoveryRig(Nodes):
         )
         return assess_cluster(ports, LAYOUT.cluster, statements=self.statements)
 
-    def advised_plan(self, chosen: Candidate | None = None) -> Plan:
-        """Return the plan of what is recommended, or of what `options` ask for; revisions go up where etcd can."""
-        version, survey = EtcdVersion.parse(self.cluster.binaries.version), self.survey()
+    def recommended_plan(self, chosen: Candidate | None = None) -> Plan:
+        """Plan the recommended method, or the method in `options`. The revision is bumped if etcd supports that."""
+        version = EtcdVersion.parse(self.cluster.binaries.version)
+        assessment = self.assess()
         options = self.options if version and version.can_bump else replace(self.options, no_bump=True)
-        ways, author = propose_recovery(survey, options=options), PlanAuthor(BY, "0", self.snapshots.context)
-        return plan_recovery(survey, ways, author=author, options=options, chosen=chosen)
+        candidates = propose_recovery(assessment, options=options)
+        author = PlanAuthor(AUTHOR, "0", self.snapshots.context)
+        return plan_recovery(assessment, candidates, author=author, options=options, chosen=chosen)
 
     def restore_plan(self) -> Plan:
-        """Return the plan that restores the newest snapshot, whatever would be advised."""
-        newest, loss = self.snapshots.catalog.snapshots[-1], Loss(revisions=0, text="as told")
-        return self.advised_plan(
-            Candidate(way=RecoveryMethod.RESTORE, target=str(newest.id), summary="restore it", loss=loss)
+        """Plan a restore of the newest snapshot, even if another method is recommended."""
+        newest = self.snapshots.catalog.snapshots[-1]
+        loss = Loss(revisions=0, text="none")
+        return self.recommended_plan(
+            Candidate(way=RecoveryMethod.RESTORE, target=str(newest.id), summary="restore", loss=loss)
         )
 
     def run(self, plan: Plan, *, on_entry: OnEntry = lambda entry: None) -> RecoveryOutcome:
-        return run_plan(plan, self._ports(), by=BY, read_facts=lambda: self._facts(plan), on_entry=on_entry)
+        return run_plan(plan, self._ports(), by=AUTHOR, read_facts=lambda: self._facts(plan), on_entry=on_entry)
 
     def resume(self, plan: Plan) -> RecoveryOutcome:
-        return resume_recovery(plan.recovery_id, self._ports(), by=BY, read_facts=lambda: self._facts(plan))
+        return resume_recovery(plan.recovery_id, self._ports(), by=AUTHOR, read_facts=lambda: self._facts(plan))
 
     def abort(self, plan: Plan) -> RecoveryOutcome:
-        return abort_recovery(plan.recovery_id, self._ports(), by=BY)
+        return abort_recovery(plan.recovery_id, self._ports(), by=AUTHOR)
 
-    # What has become of it
+    # Results
 
     def progress(self, plan: Plan) -> JournalProgress:
         return JournalProgress.of(StoreJournal(self.snapshots.archive).entries(plan.recovery_id))
 
-    def facts_of(self, plan: Plan, kind: str) -> list[StepFacts]:
-        """Return what the steps of a kind found out."""
+    def step_facts(self, plan: Plan, kind: str) -> list[StepFacts]:
+        """Return the facts that the steps of this kind recorded in the journal."""
         return [self.progress(plan).facts[step.id] for step in plan.steps if step.kind == kind]
 
-    def lost_keys(self) -> int:
-        """Return how many of the keys that were written are gone; all members that run have the same ones."""
-        asked = {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0"), "keys_only": True}
-        found = set()
+    def count_lost_keys(self) -> int:
+        """Return the number of written keys that are missing. All running members must have the same keys."""
+        request = {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0"), "keys_only": True}
+        key_sets = set()
         for member in (member for member in self.cluster.members if member.is_running):
             with member.gateway() as gateway:
-                found.add(frozenset(each["key"] for each in gateway.call_through("/v3/kv/range", asked).get("kvs", ())))
-        [kept] = found
-        return len(self.written - kept)
+                key_sets.add(
+                    frozenset(kv["key"] for kv in gateway.call_through("/v3/kv/range", request).get("kvs", ()))
+                )
+        [stored] = key_sets
+        return len(self.written - stored)
 
-    def settled(self) -> Assessment:
-        """Return an assessment in which all are healthy, which an election may put off."""
-        ends = time.monotonic() + 60
+    def wait_for_healthy_assessment(self) -> Assessment:
+        """Wait until an assessment reports all members as healthy, and return it. An election can delay this."""
+        deadline = time.monotonic() + 60
         while True:
-            seen = self.survey().assessment
-            if {member.verdict for member in seen.members} == {MemberVerdict.HEALTHY}:
-                return seen
-            assert time.monotonic() < ends, seen
+            assessment = self.assess().assessment
+            if {member.verdict for member in assessment.members} == {MemberVerdict.HEALTHY}:
+                return assessment
+            assert time.monotonic() < deadline, assessment
 
     def statuses(self) -> dict[str, MemberStatus]:
-        return {m.name: self.question(m.endpoint, lambda c: c.status(deadline=20.0)) for m in self.cluster.members}
+        return {
+            m.name: self.query(m.endpoint, lambda client: client.status(deadline=20.0)) for m in self.cluster.members
+        }
 
     def ids(self) -> dict[str, tuple[str, str]]:
         return {
             name: (format_etcd_id(s.cluster_id), format_etcd_id(s.member_id)) for name, s in self.statuses().items()
         }
 
-    def is_as_planned(self, plan: Plan) -> bool:
-        """Whether the members have the ids that were computed beforehand, equal data, and the predicted hash."""
+    def assert_matches_plan(self, plan: Plan) -> None:
+        """Assert that the recovery finished with the predicted IDs and hash, and that all members have equal data."""
 
-        def hash_there(member: EtcdMember) -> int:
-            member.read(linearizable=True, deadline=20.0)  # so that it has come that far
+        def read_hash(member: EtcdMember) -> int:
+            member.read(linearizable=True, deadline=20.0)  # waits until the member has caught up
             return member.hash_kv(revision=revision, deadline=20.0).hash
 
-        revision = self.question(self.cluster.endpoints[0], lambda c: c.read(linearizable=True, deadline=20.0))
+        revision = self.query(self.cluster.endpoints[0], lambda client: client.read(linearizable=True, deadline=20.0))
         assert plan.expected is not None
         assert self.ids() == {m.name: (plan.expected.cluster_id, m.id) for m in plan.expected.members}
-        assert len({self.question(endpoint, hash_there) for endpoint in self.cluster.endpoints}) == 1
+        assert len({self.query(endpoint, read_hash) for endpoint in self.cluster.endpoints}) == 1
         assert self.progress(plan).state is RecoveryState.FINISHED
-        return self.facts_of(plan, "verify-cluster")[0]["is_as_predicted"] is True
+        assert self.step_facts(plan, "verify-cluster")[0]["is_as_predicted"] is True
 
     def watch(self, *, start_revision: int) -> dict[str, Any]:
-        """Watch everything from a revision and return the first answer that is no plain "created"."""
-        member, tls = self.cluster.members[0], self.cluster.client_tls
+        """Watch all keys from a revision, and return the first response other than the creation notice."""
+        member = self.cluster.members[0]
+        tls = self.cluster.client_tls
         context = ssl.create_default_context(cafile=str(tls.ca))
         context.load_cert_chain(tls.certificate, tls.key)
         connection = http.client.HTTPSConnection("127.0.0.1", member.settings.client_port, timeout=30, context=context)
         request = {"key": "AA==", "range_end": "AA==", "start_revision": str(start_revision)}
         try:
             connection.request("POST", "/v3/watch", json.dumps({"create_request": request}))
-            answer = connection.getresponse()
+            response = connection.getresponse()
             while True:
-                result: dict[str, Any] = json.loads(answer.readline())["result"]
+                result: dict[str, Any] = json.loads(response.readline())["result"]
                 if set(result) - {"header", "watch_id", "created"}:
                     return result
         finally:
@@ -251,7 +276,7 @@ class RecoveryRig(Nodes):
     def data_dir(self, name: str) -> Path:
         return self.cluster.member(name).data_dir
 
-    def aside(self, name: str) -> list[Path]:
+    def set_aside_directories(self, name: str) -> list[Path]:
         data_dir = self.data_dir(name)
         return sorted(path for path in data_dir.parent.glob(f"{data_dir.name}.etcd-dr-*") if path.is_dir())
 
@@ -269,14 +294,14 @@ class RecoveryRig(Nodes):
         return recovery_ports(self.snapshots, self._connector(), self._plane(), self.directory / "state")
 
     def _facts(self, plan: Plan) -> PlanFacts:
-        return current_plan_facts(plan, self.survey())
+        return current_plan_facts(plan, self.assess())
 
-    def question(self, endpoint: str, ask: Callable[[EtcdMember], Any]) -> Any:
+    def query(self, endpoint: str, request: Callable[[EtcdMember], Any]) -> Any:
         with closing(self._connector().connect(endpoint)) as member:
-            return once_led(lambda: ask(member))
+            return once_led(lambda: request(member))
 
 
 def expecting_another_cluster(plan: Plan) -> Plan:
-    """Return a plan that fails once its members have started: "expected beef"."""
+    """Return a copy of the plan that fails after the members start, because it expects the cluster ID `beef`."""
     steps = [s.model_copy(update={"cluster_id": "beef"}) if isinstance(s, AwaitCluster) else s for s in plan.steps]
     return plan.model_copy(update={"steps": tuple(steps)})

@@ -1,4 +1,4 @@
-"""`etcd-dr recover` as people and programs meet it: a real cluster on local nodes, and a disaster."""
+"""Interactive and scripted use of `etcd-dr recover`, with a real cluster on local nodes."""
 
 from __future__ import annotations
 
@@ -26,30 +26,30 @@ FreshCluster = Callable[..., LocalCluster]
 @pytest.fixture
 def nodes(fresh_cluster: FreshCluster, tmp_path: Path) -> Nodes:
     """Three members, and a snapshot."""
-    made = Nodes(fresh_cluster(size=3), tmp_path)
-    made.fill_and_save()
-    return made
+    nodes = Nodes(fresh_cluster(size=3), tmp_path)
+    nodes.fill_and_save()
+    return nodes
 
 
 @pytest.fixture
-def alone(fresh_cluster: FreshCluster, tmp_path: Path) -> Nodes:
-    made = Nodes(fresh_cluster(size=1), tmp_path)
-    made.fill_and_save()
-    return made
+def single_node(fresh_cluster: FreshCluster, tmp_path: Path) -> Nodes:
+    nodes = Nodes(fresh_cluster(size=1), tmp_path)
+    nodes.fill_and_save()
+    return nodes
 
 
 def recoveries(nodes: Nodes) -> Any:
     return nodes.cli("recover", "status", "-o", "json").document["recoveries"]
 
 
-def lead_to_the_confirmation(child: Conversation) -> str:
-    """Take what is recommended, and return what is to be typed."""
+def choose_recommended_method(child: Conversation) -> str:
+    """Accept the recommended method, and return the text that confirms the plan."""
     child.answer("Choose a method", "")
     return child.confirmation()
 
 
 @pytest.mark.parametrize(
-    ("words", "says"),
+    ("command", "message"),
     [
         ("run", "standard input is not a terminal"),
         ("run --yes", "requires --plan"),
@@ -62,59 +62,55 @@ def lead_to_the_confirmation(child: Conversation) -> str:
         ("abort 20260820T030000Z-0123456789ab --yes", "recovery not found"),
     ],
 )
-def test_what_does_not_fit_is_said_before_anything_is_done(
-    shared_cluster: LocalCluster, tmp_path: Path, words: str, says: str
+def test_invalid_command_fails_with_a_message_and_a_hint(
+    shared_cluster: LocalCluster, tmp_path: Path, command: str, message: str
 ) -> None:
-    """With a next step, and without a traceback."""
-    done = Nodes(shared_cluster, tmp_path).cli("recover", *words.split())
+    result = Nodes(shared_cluster, tmp_path).cli("recover", *command.split())
 
-    assert done.status in (64, 65, 66)
-    assert says in done.err
-    assert "next:" in done.err
+    assert result.status in (64, 65, 66)
+    assert message in result.err
+    assert "next:" in result.err
 
 
-def test_lock_of_a_recovery_that_never_began_is_released_by_an_abort(
-    shared_cluster: LocalCluster, tmp_path: Path
-) -> None:
-    """Its run was killed before it kept a plan; nobody else could begin one otherwise."""
-    world = Nodes(shared_cluster, tmp_path)
+def test_abort_releases_the_lock_of_a_recovery_that_never_started(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+    """The process was killed before it stored a plan. Its lock would otherwise block every later recovery."""
+    nodes = Nodes(shared_cluster, tmp_path)
     recovery_id = "20260820T030000Z-0123456789ab"
     lock = RecoveryLock(recovery_id=recovery_id, by="bob@office", place="/elsewhere", since=datetime.now(UTC))
-    kept = tmp_path / "store" / "v1" / "prod" / "recoveries" / "lock.json"
-    kept.parent.mkdir(parents=True)
-    kept.write_bytes(canonical_json(lock))
+    lock_file = tmp_path / "store" / "v1" / "prod" / "recoveries" / "lock.json"
+    lock_file.parent.mkdir(parents=True)
+    lock_file.write_bytes(canonical_json(lock))
 
-    unasked = world.cli("recover", "abort", recovery_id)
-    still_there = kept.exists()
-    done = world.cli("recover", "abort", recovery_id, "--yes")
+    unconfirmed = nodes.cli("recover", "abort", recovery_id)
+    lock_remained = lock_file.exists()
+    result = nodes.cli("recover", "abort", recovery_id, "--yes")
 
-    assert unasked.status == 64
-    assert "etcd-dr recover status" in unasked.err
-    assert still_there
-    assert done.status == 0, done.err
-    assert "bob@office" in done.out
-    assert not kept.exists()
+    assert unconfirmed.status == 64
+    assert "etcd-dr recover status" in unconfirmed.err
+    assert lock_remained
+    assert result.status == 0, result.err
+    assert "bob@office" in result.out
+    assert not lock_file.exists()
 
 
 @pytest.mark.parametrize("term", ["dumb", pytest.param("xterm-256color", marks=pytest.mark.matrix)])
-def test_person_is_led_to_a_healthy_cluster(alone: Nodes, term: str) -> None:
-    """Four screens, plain text on a dumb terminal, and at the end what was lost and how long it took."""
-    alone.wipe("m1")
+def test_interactive_recovery_ends_with_a_healthy_cluster(single_node: Nodes, term: str) -> None:
+    single_node.wipe("m1")
 
-    child = alone.spawn("recover", "run", term=term)
+    child = single_node.spawn("recover", "run", term=term)
     child.expect("permanently lost")
-    word = lead_to_the_confirmation(child)
+    confirmation = choose_recommended_method(child)
     assert "If you quit now, nothing is changed." in child.before
-    child.sendline(word)
+    child.sendline(confirmation)
 
     assert child.status_after("prod is recovered and verified") == 0
-    assert healthy(alone.cli, "--no-snapshots").status == 0
+    assert healthy(single_node.cli, "--no-snapshots").status == 0
     assert term != "dumb" or "\x1b" not in child.before
 
 
-def test_serving_cluster_is_rolled_back_only_with_a_word_and_the_number_of_the_plan(alone: Nodes) -> None:
-    """Whoever types another number has not read this plan."""
-    child = alone.spawn("recover", "run")
+def test_rollback_of_a_serving_cluster_requires_consent_and_the_plan_digest(single_node: Nodes) -> None:
+    """A wrong digest shows that the user has not read this plan."""
+    child = single_node.spawn("recover", "run")
     child.expect(r"(\d) +restore a snapshot")
     child.answer("Choose a method", child.match.group(1))
     child.expect("Confirmation required")
@@ -125,56 +121,72 @@ def test_serving_cluster_is_rolled_back_only_with_a_word_and_the_number_of_the_p
     child.sendline("q")
 
     assert child.status_after("canceled before any changes were made") == 130
-    assert (alone.is_running("m1"), recoveries(alone)) == (True, [])
+    assert single_node.is_running("m1")
+    assert recoveries(single_node) == []
 
 
 @pytest.mark.parametrize(
-    ("number", "at"),
+    ("signal_number", "after_output"),
     [
-        (signal.SIGINT, r"Choose a method \([^)]*\): "),
-        pytest.param(signal.SIGTERM, r"Choose a method \([^)]*\): ", marks=pytest.mark.matrix),
-        pytest.param(signal.SIGINT, "This check makes no changes", marks=pytest.mark.matrix),
+        pytest.param(signal.SIGINT, r"Choose a method \([^)]*\): ", id="SIGINT at the prompt"),
+        pytest.param(
+            signal.SIGTERM, r"Choose a method \([^)]*\): ", id="SIGTERM at the prompt", marks=pytest.mark.matrix
+        ),
+        pytest.param(
+            signal.SIGINT, "This check makes no changes", id="SIGINT during the assessment", marks=pytest.mark.matrix
+        ),
     ],
 )
-def test_signal_at_a_question_or_before_it_stops_there(alone: Nodes, number: signal.Signals, at: str) -> None:
-    """At once, and not after the next answer: a person who presses Ctrl-C wants to leave."""
-    alone.wipe("m1")
+def test_signal_before_the_confirmation_cancels_without_waiting_for_input(
+    single_node: Nodes, signal_number: signal.Signals, after_output: str
+) -> None:
+    single_node.wipe("m1")
 
-    child = alone.spawn("recover", "run")
-    child.expect(at)
-    child.kill(number)
+    child = single_node.spawn("recover", "run")
+    child.expect(after_output)
+    child.kill(signal_number)
 
     assert child.status_after("canceled before any changes were made") == 130
-    assert recoveries(alone) == []
+    assert recoveries(single_node) == []
 
 
-@pytest.mark.parametrize("verb", ["resume", pytest.param("abort --yes", marks=pytest.mark.matrix)])
-def test_interrupt_leaves_a_recovery_that_goes_on_or_back(nodes: Nodes, verb: str) -> None:
+@pytest.mark.parametrize(
+    ("args", "final_state", "wiped_member_runs"),
+    [
+        pytest.param(["resume"], "finished", True, id="resume"),
+        pytest.param(["abort", "--yes"], "aborted", False, id="abort", marks=pytest.mark.matrix),
+    ],
+)
+def test_interrupted_recovery_can_be_resumed_or_aborted(
+    nodes: Nodes, args: list[str], final_state: str, wiped_member_runs: bool
+) -> None:
     nodes.wipe("m1", "m2")
-    with nodes.held_at_start("m1"):  # a run that is over before the signal comes cannot be interrupted
+    with nodes.held_at_start("m1"):  # otherwise, the recovery could finish before the signal arrives
         child = nodes.spawn("recover", "run")
-        child.sendline(lead_to_the_confirmation(child))
+        child.sendline(choose_recommended_method(child))
         child.expect(r"aside on \S+: done")
         child.kill(signal.SIGINT)
         assert child.status_after("recover abort") == 130
-    [stopped] = recoveries(nodes)
+    [interrupted] = recoveries(nodes)
 
-    done = nodes.cli("recover", *verb.split())
+    result = nodes.cli("recover", *args)
 
-    assert done.status == 0, done.err
-    [ended] = recoveries(nodes)
-    assert (stopped["state"], ended["state"]) == ("under-way", "finished" if verb == "resume" else "aborted")
-    assert (nodes.is_running("m1"), nodes.is_running("m3")) == (verb == "resume", True)
+    assert result.status == 0, result.err
+    [final] = recoveries(nodes)
+    assert interrupted["state"] == "under-way"
+    assert final["state"] == final_state
+    assert nodes.is_running("m1") == wiped_member_runs
+    assert nodes.is_running("m3")
 
 
-def test_person_starts_the_members_of_unknown_nodes_and_the_run_goes_on(nodes: Nodes) -> None:
-    """No configuration names the nodes: each command is shown and waited for, and what it did is checked from here."""
+def test_recovery_waits_for_manual_steps_if_no_nodes_are_configured(nodes: Nodes) -> None:
+    """The CLI prints each command, waits for the user to run it, and then checks the result."""
     nodes.stop("m2", "m3")
     del nodes.document["clusters"][0]["control_plane"]
     nodes.write()
 
     child = nodes.spawn("recover", "run", "--intact", "m2", "--intact", "m3")
-    child.sendline(lead_to_the_confirmation(child))
+    child.sendline(choose_recommended_method(child))
     child.expect(r"on m2:\s+Start etcd:\s+systemctl start [^)]*\(done, q to quit\): ")
     nodes.cluster.member("m2").start()
     child.sendline("done")
@@ -190,12 +202,12 @@ def test_person_starts_the_members_of_unknown_nodes_and_the_run_goes_on(nodes: N
     nodes.cluster.member("m3").start()
     child.sendline("done")
     child.expect("prod is recovered and verified")
-    [known] = recoveries(nodes)
-    assert (known["state"], {step["standing"] for step in known["steps"]}) == ("finished", {"done"})
+    [recovery] = recoveries(nodes)
+    assert recovery["state"] == "finished"
+    assert {step["standing"] for step in recovery["steps"]} == {"done"}
 
 
-def test_program_recovers_without_questions(nodes: Nodes) -> None:
-    """A plan as a file, carried out as it stands; every document is the one that is documented."""
+def test_plan_file_runs_without_prompts_and_the_json_output_matches_the_manual(nodes: Nodes) -> None:
     nodes.wipe("m1", "m2", "m3")
 
     assessed = nodes.cli("recover", "assess", "-o", "json")
@@ -204,96 +216,114 @@ def test_program_recovers_without_questions(nodes: Nodes) -> None:
     nodes.wipe("m1", "m2", "m3")
     resumed = nodes.cli("recover", "resume", "-o", "json")
 
-    assert (assessed.status, status.status, resumed.status, nodes.cli("recover", "status").status) == (0, 0, 69, 69)
+    assert assessed.status == 0
+    assert status.status == 0
+    assert resumed.status == 69
+    assert nodes.cli("recover", "status").status == 69
     assert assessed.document["standing"] == resumed.document["now"]["standing"] == "lost-for-good"
-    assert (planned["chosen"]["way"], run["report"]["verification"]["is_as_predicted"]) == ("restore", True)
+    assert planned["chosen"]["way"] == "restore"
+    assert run["report"]["verification"]["is_as_predicted"] is True
     documents = assessed.document, planned, run, status.document, resumed.document
-    for verb, found in zip(("assess", "plan", "run", "status", "resume"), documents, strict=True):
-        assert list(differences(_fixed_part(examples()[f"recover {verb}"]), _fixed_part(found))) == []
+    for verb, document in zip(("assess", "plan", "run", "status", "resume"), documents, strict=True):
+        assert (
+            list(
+                differences(_without_variable_fields(examples()[f"recover {verb}"]), _without_variable_fields(document))
+            )
+            == []
+        )
 
 
-def _fixed_part(document: dict[str, Any]) -> dict[str, Any]:
-    """Steps have the fields of their kind, and what they found out depends on the way."""
+def _without_variable_fields(document: dict[str, Any]) -> dict[str, Any]:
+    """Clear the fields whose structure depends on the recovery method or on the kind of step."""
     if "report" in document:
-        free = {"verification": {}, "snapshot": {}, "set_aside": {}, "safety_copies": {}}
-        return {**document, "report": {**document["report"], **free}}
+        cleared = {"verification": {}, "snapshot": {}, "set_aside": {}, "safety_copies": {}}
+        return {**document, "report": {**document["report"], **cleared}}
     return {**document, "steps": []} if "chosen" in document else document
 
 
 @pytest.mark.matrix
 def test_second_disaster_is_recovered_like_the_first(nodes: Nodes) -> None:
-    """The second bump supersedes the record of the first: etcd, the reader and the prediction agree on the hash."""
-    for lost, way in ((("m1", "m2"), "rebuild"), (("m1", "m2", "m3"), "restore")):
+    """The second revision bump supersedes the record of the first. etcd, the database reader and the plan must still
+    agree on the hash.
+    """
+    for lost, method in ((("m1", "m2"), "rebuild"), (("m1", "m2", "m3"), "restore")):
         nodes.wipe(*lost)
 
         planned, run = nodes.recover()
 
-        assert (planned["chosen"]["way"], run["report"]["verification"]["is_as_predicted"]) == (way, True)
+        assert planned["chosen"]["way"] == method
+        assert run["report"]["verification"]["is_as_predicted"] is True
     assert healthy(nodes.cli, "--no-snapshots").status == 0
 
 
-def test_processes_that_are_down_are_started_and_nothing_is_restored(nodes: Nodes) -> None:
+def test_stopped_members_are_started_without_a_restore(nodes: Nodes) -> None:
     nodes.cluster.stop()
 
-    page = nodes.cli("recover", "plan").out.splitlines()
+    lines = nodes.cli("recover", "plan").out.splitlines()
     planned, _ = nodes.recover()
 
     assert {"start m1, m2, m3 with the existing data", "data loss: none", "etcd-dr recover run"} <= {
-        line.strip() for line in page[:10]
+        line.strip() for line in lines[:10]
     }
-    assert len(page) <= 24
-    assert (planned["chosen"]["way"], planned["chosen"]["loss"]["revisions"]) == ("start", 0)
+    assert len(lines) <= 24
+    assert planned["chosen"]["way"] == "start"
+    assert planned["chosen"]["loss"]["revisions"] == 0
     assert planned["highest_revision_seen"] >= 51
     assert healthy(nodes.cli, "--no-snapshots").status == 0
 
 
-def test_plan_is_carried_out_only_as_it_was_made(alone: Nodes, tmp_path: Path) -> None:
-    """Not with options beside it, not changed by hand, not when things have changed, and not for another cluster."""
-    alone.stop("m1")
-    plan, changed = alone.plan(), tmp_path / "changed.json"
+def test_plan_is_rejected_if_overridden_edited_stale_or_for_another_cluster(single_node: Nodes, tmp_path: Path) -> None:
+    single_node.stop("m1")
+    plan = single_node.plan()
+    changed = tmp_path / "changed.json"
     changed.write_text(json.dumps(json.loads(plan.read_text()) | {"made_by": "somebody"}))
 
-    with_a_wish = alone.cli("recover", "run", "--plan", plan, "--no-bump", "--yes")
-    by_hand = alone.cli("recover", "run", "--plan", changed, "--yes", "-o", "json")
-    alone.wipe("m1")
-    stale = alone.cli("recover", "run", "--plan", plan, "--yes", "-o", "json")
-    alone.document["clusters"][0]["name"] = "other"
-    alone.write()
-    elsewhere = alone.cli("recover", "run", "--plan", plan, "--yes")
+    with_options = single_node.cli("recover", "run", "--plan", plan, "--no-bump", "--yes")
+    edited = single_node.cli("recover", "run", "--plan", changed, "--yes", "-o", "json")
+    single_node.wipe("m1")
+    stale = single_node.cli("recover", "run", "--plan", plan, "--yes", "-o", "json")
+    single_node.document["clusters"][0]["name"] = "other"
+    single_node.write()
+    other_cluster = single_node.cli("recover", "run", "--plan", plan, "--yes")
 
-    assert [done.status for done in (with_a_wish, by_hand, stale, elsewhere)] == [64, 65, 65, 64]
-    assert "cannot be combined with options that create a new plan" in with_a_wish.err
-    assert (by_hand.error["code"], stale.error["code"]) == ("recovery.journal_damaged", "recovery.plan_stale")
+    assert with_options.status == 64
+    assert edited.status == 65
+    assert stale.status == 65
+    assert other_cluster.status == 64
+    assert "cannot be combined with options that create a new plan" in with_options.err
+    assert edited.error["code"] == "recovery.journal_damaged"
+    assert stale.error["code"] == "recovery.plan_stale"
     assert "m1" in stale.error["message"]
-    assert "is for cluster prod, but the selected cluster is other" in elsewhere.err
-    assert not alone.is_running("m1")
+    assert "is for cluster prod, but the selected cluster is other" in other_cluster.err
+    assert not single_node.is_running("m1")
 
 
-def test_missing_recipient_is_found_while_planning(alone: Nodes) -> None:
-    """The plan takes a snapshot, which could not be encrypted: better told now than after the confirmation."""
-    alone.document["encryption"] = {}
-    alone.write()
-    alone.stop("m1")
+def test_missing_recipient_is_reported_during_planning(single_node: Nodes) -> None:
+    """The recovery saves a snapshot, which would otherwise fail only after the user has confirmed the plan."""
+    single_node.document["encryption"] = {}
+    single_node.write()
+    single_node.stop("m1")
 
-    done = alone.cli("recover", "plan", "-o", "json")
+    result = single_node.cli("recover", "plan", "-o", "json")
 
-    assert (done.status, done.error["code"]) == (78, "config")
-    assert "recipient" in done.error["message"]
+    assert result.status == 78
+    assert result.error["code"] == "config"
+    assert "recipient" in result.error["message"]
 
 
-def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(alone: Nodes, tmp_path: Path) -> None:
+def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(single_node: Nodes, tmp_path: Path) -> None:
     old_key = tmp_path / "old.key"
     new_key = tmp_path / "new.key"
-    recipients = {key: alone.cli("keygen", "--to", key).out.strip() for key in (old_key, new_key)}
-    alone.document["encryption"] = {"recipients": [recipients[new_key]]}
-    alone.write()
-    alone.fill_and_save()
-    alone.document["encryption"] = {}
-    alone.write()
-    alone.stop("m1")
+    recipients = {key: single_node.cli("keygen", "--to", key).out.strip() for key in (old_key, new_key)}
+    single_node.document["encryption"] = {"recipients": [recipients[new_key]]}
+    single_node.write()
+    single_node.fill_and_save()
+    single_node.document["encryption"] = {}
+    single_node.write()
+    single_node.stop("m1")
 
     def warns(*flags):
-        result = alone.cli("recover", "plan", *flags)
+        result = single_node.cli("recover", "plan", *flags)
         assert result.status == 0, result.err
         return "rotated" in result.err
 
@@ -303,75 +333,85 @@ def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(alone: Nodes, tmp_p
     assert not warns("--identity", old_key, "--recipient", recipients[new_key])
 
 
-def test_wrong_key_is_told_before_any_node_is_touched(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """With the right one the run goes on, and puts back a file that the node has lost, and none that it has."""
-    nodes, right, wrong = Nodes(fresh_cluster(size=1), tmp_path), tmp_path / "right.key", tmp_path / "wrong.key"
-    recipient, _ = (nodes.cli("keygen", "--to", key).out.split()[0] for key in (right, wrong))
-    lost, newer = tmp_path / "ca.key", tmp_path / "sa.key"
-    nodes.document["clusters"][0]["companions"] = {"node_files": [str(lost), str(newer)]}
+def test_wrong_key_is_reported_before_any_node_is_changed(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
+    """With the correct key, the recovery resumes. It restores a missing companion file and keeps an existing file."""
+    nodes = Nodes(fresh_cluster(size=1), tmp_path)
+    correct_key = tmp_path / "right.key"
+    wrong_key = tmp_path / "wrong.key"
+    recipient, _ = (nodes.cli("keygen", "--to", key).out.split()[0] for key in (correct_key, wrong_key))
+    missing_file = tmp_path / "ca.key"
+    changed_file = tmp_path / "sa.key"
+    nodes.document["clusters"][0]["companions"] = {"node_files": [str(missing_file), str(changed_file)]}
 
     def assessed_with(key: Path) -> str:
         nodes.document["encryption"] = {"recipients": [recipient], "identity_files": [str(key)]}
         nodes.write()
         return " ".join(nodes.cli("recover", "assess").out.split())
 
-    for file in (lost, newer):
+    for file in (missing_file, changed_file):
         file.write_text("as it was")
-    assessed_with(right)
+    assessed_with(correct_key)
     nodes.fill_and_save()
     nodes.wipe("m1")
-    lost.unlink()
-    newer.write_text("newer")
-    plan, unfitting = nodes.plan(), assessed_with(wrong)
-    asked = nodes.spawn("recover", "run")
-    asked.expect("No available key can decrypt the snapshot.*Enter the path to the age identity file")
-    asked.sendline(str(right))
-    asked.expect(r"restore a snapshot.*\(recommended\).*Choose a method")
-    asked.sendline("q")
-    asked.wait()
+    missing_file.unlink()
+    changed_file.write_text("newer")
+    plan = nodes.plan()
+    wrong_key_output = assessed_with(wrong_key)
+    child = nodes.spawn("recover", "run")
+    child.expect("No available key can decrypt the snapshot.*Enter the path to the age identity file")
+    child.sendline(str(correct_key))
+    child.expect(r"restore a snapshot.*\(recommended\).*Choose a method")
+    child.sendline("q")
+    child.wait()
     failed = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json")
 
-    assert "the snapshot cannot be read on this machine" in unfitting
-    assert re.search(r"etcd-dr recover plan --snapshot \S+ --identity FILE", unfitting)
+    assert "the snapshot cannot be read on this machine" in wrong_key_output
+    assert re.search(r"etcd-dr recover plan --snapshot \S+ --identity FILE", wrong_key_output)
     assert failed.error["context"]["error_code"] == "codec.wrong_identity"
     assert not nodes.cluster.member("m1").data_dir.exists()
-    assert "the snapshot can be decrypted on this machine" in assessed_with(right)
+    assert "the snapshot can be decrypted on this machine" in assessed_with(correct_key)
     resumed = nodes.cli("recover", "resume")
     assert resumed.status == 0, resumed.err
     assert healthy(nodes.cli, "--no-snapshots").status == 0
-    assert (lost.read_text(), lost.stat().st_mode & 0o777, newer.read_text()) == ("as it was", 0o600, "newer")
+    assert missing_file.read_text() == "as it was"
+    assert missing_file.stat().st_mode & 0o777 == 0o600
+    assert changed_file.read_text() == "newer"
 
 
-def test_store_that_vanishes_half_way_stops_nothing_that_can_go_on(alone: Nodes, tmp_path: Path) -> None:
-    alone.wipe("m1")
-    with alone.held_at_start("m1"):  # the store has to be gone before the run is over
-        child = alone.spawn("recover", "run", "--plan", str(alone.plan()), "--yes")
+def test_cluster_is_recovered_even_if_the_store_disappears_during_the_run(single_node: Nodes, tmp_path: Path) -> None:
+    single_node.wipe("m1")
+    with single_node.held_at_start("m1"):  # the store must disappear before the recovery finishes
+        child = single_node.spawn("recover", "run", "--plan", str(single_node.plan()), "--yes")
         child.expect(r"aside on \S+: done")
         (tmp_path / "store").rename(tmp_path / "elsewhere")
-    assert (child.status_after("recover resume"), healthy(alone.cli, "--no-snapshots").status) == (74, 0)
+    assert child.status_after("recover resume") == 74
+    assert healthy(single_node.cli, "--no-snapshots").status == 0
     (tmp_path / "elsewhere").rename(tmp_path / "store")
 
-    resumed = alone.cli("recover", "resume", "-o", "json")
+    resumed = single_node.cli("recover", "resume", "-o", "json")
 
-    assert (resumed.status, resumed.document["journal_lag"]) == (0, 0)
+    assert resumed.status == 0
+    assert resumed.document["journal_lag"] == 0
 
 
-def test_snapshot_of_another_minor_needs_an_explicit_wish(alone: Nodes) -> None:
-    """Tool, server and snapshot belong together (etcd #13070); an older etcd may not know what a newer one stored."""
-    own = alone.cluster.binaries
-    older = next((each for each in find_etcd_binaries(os.environ) if each.release[:2] < own.release[:2]), None)
+def test_snapshot_from_another_minor_version_requires_a_flag(single_node: Nodes) -> None:
+    """etcdutl, etcd and the snapshot must match (etcd #13070). An older etcd might not support newer data."""
+    current = single_node.cluster.binaries
+    older = next(
+        (binaries for binaries in find_etcd_binaries(os.environ) if binaries.release[:2] < current.release[:2]), None
+    )
     if older is None:
-        pytest.skip("no older minor of etcd at hand: run `make tools`")
-    alone.wipe("m1")
-    alone.change_command("m1", lambda words: [str(older.etcd), *words[1:]])
-    alone.document["tools"]["directories"].append(str(older.etcd.parent))
-    alone.write()
+        pytest.skip("no older minor version of etcd is installed: run `make tools`")
+    single_node.wipe("m1")
+    single_node.change_command("m1", lambda args: [str(older.etcd), *args[1:]])
+    single_node.document["tools"]["directories"].append(str(older.etcd.parent))
+    single_node.write()
 
-    refused = alone.cli("recover", "plan", "-o", "json").error
+    error = single_node.cli("recover", "plan", "-o", "json").error
 
-    assert refused["code"] == "recovery.nothing_possible"
-    [restore] = [way for way in refused["ways"] if way["command"]]
+    assert error["code"] == "recovery.nothing_possible"
+    [restore] = [method for method in error["ways"] if method["command"]]
     assert "--other-minor" in restore["command"]
-    assert f"the snapshot is from etcd {own.version.rpartition('.')[0]}" in restore["because"]
-    assert restore["because"].partition(";")[0] in refused["next_step"]
-    assert alone.plan("--other-minor", "--no-bump")
+    assert f"the snapshot is from etcd {current.version.rpartition('.')[0]}" in restore["because"]
+    assert restore["because"].partition(";")[0] in error["next_step"]
+    assert single_node.plan("--other-minor", "--no-bump")

@@ -1,14 +1,17 @@
 """`etcd-dr restore` on a real etcd: with configured local nodes, and with a node that is detected over ssh."""
 
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from builders.command_line import CommandLine
-from real.kubeadm.user import answer_prompts
-from real.peers.control_planes import ssh_host
-from real.peers.local_cluster import encoded
+from real.kubeadm.user import Transcript, answer_prompts
+from real.peers.control_planes import Plane, ssh_host
+from real.peers.local_cluster import LocalCluster, encoded
+from real.peers.sshd import Sshd, SshdProgram
+from real.peers.talos.double import TalosDouble
 from real.peers.talos.roles import ADMIN, READER
 from real.recovering_nodes import PROGRAM, Nodes
 from real.snapshot_rig import wait_until_applied
@@ -17,10 +20,10 @@ from scenarios.documented_json import examples
 
 
 @pytest.fixture
-def make_nodes(fresh_cluster, tmp_path):
+def make_nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Callable[[int], Nodes]:
     """Return a function that starts a cluster and saves a snapshot. Only /late is written after the snapshot."""
 
-    def make(size):
+    def make(size: int) -> Nodes:
         nodes = Nodes(fresh_cluster(size=size), tmp_path)
         nodes.fill_and_save()
         with nodes.cluster.gateway() as gateway:
@@ -32,17 +35,17 @@ def make_nodes(fresh_cluster, tmp_path):
     return make
 
 
-def has_key(cluster, key):
+def has_key(cluster: LocalCluster, key: bytes) -> bool:
     with cluster.gateway() as gateway:
         return "kvs" in gateway.call_through("/v3/kv/range", {"key": encoded(key)})
 
 
-def restore_in_terminal(nodes, *arguments):
+def restore_in_terminal(nodes: Nodes, *arguments: str) -> Transcript:
     return answer_prompts([*PROGRAM, "restore", "--config", str(nodes.directory / "etcd-dr.yaml"), *arguments])
 
 
 @pytest.mark.quick
-def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes):
+def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes: Callable[[int], Nodes]) -> None:
     nodes = make_nodes(1)
 
     dry_run = nodes.cli("restore", "--dry-run")
@@ -50,7 +53,8 @@ def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes):
     without_flag = nodes.cli("restore", "--yes")
 
     assert dry_run.status == 0, dry_run.out + dry_run.err
-    assert (without_terminal.status, without_flag.status) == (64, 69)
+    assert without_terminal.status == 64
+    assert without_flag.status == 69
     assert "--roll-back" in without_flag.err
     assert has_key(nodes.cluster, b"/late")
     assert nodes.cli("recover", "status", "-o", "json").document["recoveries"] == []
@@ -58,12 +62,14 @@ def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes):
     result = nodes.cli("restore", "--yes", "--roll-back", "-o", "json")
 
     assert result.status == 0, result.err
-    assert (result.document["way"], result.document["state"]) == ("restore", "finished")
+    assert result.document["way"] == "restore"
+    assert result.document["state"] == "finished"
     assert result.document.keys() == examples()["restore"].keys()
-    assert (has_key(nodes.cluster, b"/registry/0"), has_key(nodes.cluster, b"/late")) == (True, False)
+    assert has_key(nodes.cluster, b"/registry/0")
+    assert not has_key(nodes.cluster, b"/late")
 
 
-def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes):
+def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes: Callable[[int], Nodes]) -> None:
     nodes = make_nodes(1)
     [older] = nodes.cli("snapshot", "list", "-o", "json").document["snapshots"]
     assert nodes.cli("snapshot", "save").status == 0
@@ -71,12 +77,13 @@ def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes):
 
     result = restore_in_terminal(nodes, older["id"])
 
-    assert (result.status, result.prompts) == (0, ["plan"]), result.output
+    assert result.status == 0, result.output
+    assert result.prompts == ["plan"], result.output
     assert not has_key(nodes.cluster, b"/late")
 
 
 @pytest.mark.parametrize("wiped", [["m3"], ["m2", "m3"]], ids=["one member lost", "quorum lost"])
-def test_method_that_loses_less_is_offered_first(make_nodes, wiped):
+def test_method_that_loses_less_is_offered_first(make_nodes: Callable[[int], Nodes], wiped) -> None:
     nodes = make_nodes(3)
     nodes.wipe(*wiped)
 
@@ -85,11 +92,14 @@ def test_method_that_loses_less_is_offered_first(make_nodes, wiped):
 
     assert unattended.status == 69
     assert "another recovery method loses less data" in unattended.err
-    assert (result.status, result.prompts) == (0, ["method", "plan"]), result.output
+    assert result.status == 0, result.output
+    assert result.prompts == ["method", "plan"], result.output
     assert has_key(nodes.cluster, b"/late")
 
 
-def test_restore_does_not_start_while_a_member_runs_on_an_inaccessible_node(static_pod_control_plane, tmp_path):
+def test_restore_does_not_start_while_a_member_runs_on_an_inaccessible_node(
+    static_pod_control_plane: Callable[..., Plane], tmp_path: Path
+) -> None:
     plane = static_pod_control_plane(size=3)
     nodes = Nodes(plane.cluster, tmp_path)
     nodes.document["clusters"][0]["control_plane"] = plane.section()
@@ -100,17 +110,20 @@ def test_restore_does_not_start_while_a_member_runs_on_an_inaccessible_node(stat
     dry_run = nodes.cli("restore", "--dry-run")
     result = nodes.cli("restore", "--yes", "--roll-back")
 
-    assert (dry_run.status, result.status) == (2, 69), dry_run.out + result.err
+    assert dry_run.status == 2, dry_run.out + result.err
+    assert result.status == 69, dry_run.out + result.err
     assert "cannot stop etcd on nodes that are not accessible (m2: " in result.err
     assert all(member.is_running for member in plane.cluster.members)
 
 
-def ssh_flags(host):
+def ssh_flags(host: Sshd) -> list[str]:
     options = [line.strip().replace(" ", "=", 1) for line in host.client_options().splitlines()]
     return ["--ssh-node=127.0.0.1", *(f"--ssh-option={option}" for option in options)]
 
 
-def test_systemd_unit_and_client_certificate_are_detected_over_ssh(systemd_control_plane, tmp_path):
+def test_systemd_unit_and_client_certificate_are_detected_over_ssh(
+    systemd_control_plane: Callable[..., Plane], tmp_path: Path
+) -> None:
     """The member listens only on loopback, so the connection to etcd also goes through ssh."""
     plane = systemd_control_plane(size=1)
     cli = CommandLine(tmp_path, {"PATH": os.environ["PATH"]})
@@ -124,10 +137,12 @@ def test_systemd_unit_and_client_certificate_are_detected_over_ssh(systemd_contr
 
 
 def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
-    static_pod_control_plane, sshd_program, tmp_path
-):
+    static_pod_control_plane: Callable[..., Plane], sshd_program: SshdProgram, tmp_path: Path
+) -> None:
     plane = static_pod_control_plane(size=1)
-    cluster, key, tls = plane.cluster, tmp_path / "etcd-dr.key", plane.cluster.client_tls
+    cluster = plane.cluster
+    key = tmp_path / "etcd-dr.key"
+    tls = plane.cluster.client_tls
     (tmp_path / "lib/kubelet").mkdir(parents=True)
     (tmp_path / "lib/kubelet/config.yaml").write_text("staticPodPath: /mnt/kubernetes/manifests\n")
     environment = {"ETCD_DR_TOOLS__DIRECTORIES": str(cluster.binaries.etcd.parent), "XDG_STATE_HOME": str(tmp_path)}
@@ -152,13 +167,14 @@ def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
     assert "--identity" in without_key.err
     assert result.status == 0, result.err
     assert "detected etcd as a static pod in /mnt/kubernetes/manifests" in result.err
-    assert (has_key(cluster, b"/kept"), has_key(cluster, b"/late")) == (True, False)
+    assert has_key(cluster, b"/kept")
+    assert not has_key(cluster, b"/late")
     manifests = [path.read_text() for path in Path(cli.store).rglob("manifest.json")]
     assert len(manifests) == 3, "the recovery saves a snapshot before and after the rollback"
     assert all(recipient in manifest for manifest in manifests)
 
 
-def test_talos_cluster_is_restored_with_a_talosconfig(talos_double, tmp_path):
+def test_talos_cluster_is_restored_with_a_talosconfig(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
     site = Site(talos_double(nodes=1), tmp_path)
     site.save()
     (tmp_path / "etcd-dr.yaml").unlink()
@@ -169,16 +185,20 @@ def test_talos_cluster_is_restored_with_a_talosconfig(talos_double, tmp_path):
         flags = ["--talosconfig", talosconfig, "--nodes", site.double.addresses[0], "--no-encryption"]
         return cli("restore", "--store", cli.store, *flags, *arguments)
 
-    as_reader, as_admin = restore("--dry-run", role=READER), restore("--dry-run", role=ADMIN)
+    as_reader = restore("--dry-run", role=READER)
+    as_admin = restore("--dry-run", role=ADMIN)
     site.lose()
     result = restore("--yes", role=ADMIN)
 
-    assert (as_reader.status, as_admin.status) == (2, 0), as_reader.out + as_admin.out + as_admin.err
+    assert as_reader.status == 2, as_reader.out + as_admin.out + as_admin.err
+    assert as_admin.status == 0, as_reader.out + as_admin.out + as_admin.err
     assert result.status == 0, result.err
     assert site.has_the_treasure()
 
 
-def test_kit_check_does_not_promise_a_recovery_unless_it_checked_the_nodes(make_nodes, tmp_path):
+def test_kit_check_does_not_promise_a_recovery_unless_it_checked_the_nodes(
+    make_nodes: Callable[[int], Nodes], tmp_path: Path
+) -> None:
     nodes = make_nodes(1)
     assert nodes.cli("kit", "create", tmp_path / "with-nodes").status == 0
     del nodes.document["clusters"][0]["control_plane"]

@@ -1,4 +1,4 @@
-"""One disaster after another on three kubeadm nodes: each ends with new pods on every node, and a new snapshot."""
+"""Failures on three kubeadm nodes. After each failure, new pods must run on every node and snapshots must resume."""
 
 from __future__ import annotations
 
@@ -19,85 +19,84 @@ from real.kubeadm.protected import ProtectedCluster
 pytestmark = [pytest.mark.matrix, pytest.mark.timeout(3600)]
 
 
-def test_three_nodes_without_data_are_restored_from_the_snapshot(standing_cluster: ProtectedCluster) -> None:
-    """The first node has begun a new and nearly empty cluster by itself, which the restore gives up."""
-    cluster = standing_cluster.cluster
+def test_three_nodes_without_data_are_restored_from_the_snapshot(three_nodes: ProtectedCluster) -> None:
+    """The first node bootstraps a nearly empty cluster, which the restore discards."""
+    cluster = three_nodes.cluster
     cluster.kubectl("create", "configmap", "restored", "--from-literal=word=before")
-    standing_cluster.wait_for_snapshot()
+    three_nodes.wait_for_snapshot()
 
     cluster.cut_power()
     lose_data(*cluster.machines.values())
     cluster.boot()
     cluster.wait_for_api("cp1")
-    standing_cluster.recover("--roll-back")
+    three_nodes.recover("--roll-back")
 
     assert cluster.ask("configmap", "restored")["data"] == {"word": "before"}
-    standing_cluster.wait_until_whole()
+    three_nodes.wait_until_whole()
 
 
-def test_survivor_of_a_power_cut_gives_its_data_to_the_others(standing_cluster: ProtectedCluster) -> None:
-    """What was written after the last snapshot is on the third node only; the first one began a new cluster."""
-    cluster = standing_cluster.cluster
+def test_rebuilds_from_the_only_member_with_data_after_a_power_failure(three_nodes: ProtectedCluster) -> None:
+    """Only cp3 has the writes since the last snapshot, and cp1 bootstraps an empty cluster."""
+    cluster = three_nodes.cluster
     cluster.kubectl("create", "configmap", "survived", "--from-literal=word=last")
 
     cluster.cut_power()
     lose_data(cluster.machines["cp1"], cluster.machines["cp2"])
     cluster.boot()
     cluster.wait_for_api("cp1")
-    standing_cluster.recover("--way", "rebuild", "--member", "cp3")
+    three_nodes.recover("--way", "rebuild", "--member", "cp3")
 
     assert cluster.ask("configmap", "survived")["data"] == {"word": "last"}
-    standing_cluster.wait_until_whole()
+    three_nodes.wait_until_whole()
 
 
-def test_member_whose_files_were_deleted_while_it_ran_is_replaced(standing_cluster: ProtectedCluster) -> None:
-    """The others hold the quorum, and nothing is lost."""
-    delete_data_of_running(standing_cluster.cluster.machines["cp2"])
+def test_member_whose_files_were_deleted_while_it_ran_is_replaced(three_nodes: ProtectedCluster) -> None:
+    """The other members have quorum, so no data is lost."""
+    delete_data_of_running(three_nodes.cluster.machines["cp2"])
 
-    standing_cluster.recover()
+    three_nodes.recover()
 
-    standing_cluster.wait_until_whole()
+    three_nodes.wait_until_whole()
 
 
-def test_expired_certificate_is_named_and_not_taken_for_etcds_fault(standing_cluster: ProtectedCluster) -> None:
-    """An API server that cannot start has its own reason: nothing is to be recovered."""
-    machine = standing_cluster.cluster.machines["cp2"]
+def test_expired_api_server_certificate_is_reported_and_needs_no_recovery(three_nodes: ProtectedCluster) -> None:
+    machine = three_nodes.cluster.machines["cp2"]
 
     with expired_certificate(machine, "apiserver-etcd-client", authority="etcd/ca"):
         end_container(machine, "kube-apiserver")
-        expired = [each for each in standing_cluster.findings("critical") if each["code"] == "cert.expired"]
-        advised = standing_cluster.run("recover", "assess", "-o", "json")
+        expired = [finding for finding in three_nodes.findings("critical") if finding["code"] == "cert.expired"]
+        assessment = three_nodes.run("recover", "assess", "-o", "json")
     end_container(machine, "kube-apiserver")
 
-    assert [each["member"] for each in expired] == ["cp2"]
-    assert '"way": "nothing"' in advised.stdout
-    standing_cluster.wait_until_whole()
+    assert [finding["member"] for finding in expired] == ["cp2"]
+    assert '"way": "nothing"' in assessment.stdout
+    three_nodes.wait_until_whole()
 
 
-def test_full_disk_is_found_before_etcd_stops(standing_cluster: ProtectedCluster) -> None:
-    """etcd's log has room to go on for a while; once there is room again, nothing is left to recover."""
-    machine = standing_cluster.cluster.machines["cp2"]
+def test_full_disk_is_detected_before_etcd_stops(three_nodes: ProtectedCluster) -> None:
+    """etcd preallocates its WAL and keeps running for a while, so freeing disk space is enough."""
+    machine = three_nodes.cluster.machines["cp2"]
 
     fill_disk(machine)
-    full = [each for each in standing_cluster.findings("critical") if each["code"] == "disk.full"]
+    full = [finding for finding in three_nodes.findings("critical") if finding["code"] == "disk.full"]
     free_disk(machine)
 
-    assert [each["member"] for each in full] == ["cp2"]
-    standing_cluster.wait_until_whole()
+    assert [finding["member"] for finding in full] == ["cp2"]
+    three_nodes.wait_until_whole()
 
 
-def test_new_machine_takes_the_place_of_one_that_burned(standing_cluster: ProtectedCluster) -> None:
-    """The advice leads there: the old member leaves the list, and the machine joins with kubeadm."""
-    cluster = standing_cluster.cluster
+def test_printed_instructions_replace_a_destroyed_machine(three_nodes: ProtectedCluster) -> None:
+    """The instructions are to remove the old member, and then to run `kubeadm join`."""
+    cluster = three_nodes.cluster
     cluster.replace("cp3")
-    standing_cluster.trust_machines()
+    three_nodes.trust_machines()
 
-    advised = standing_cluster.run("recover", "assess").stdout
-    removal = re.search(r"crictl exec .* member remove [0-9a-f]+", advised)
-    assert removal is not None, advised
-    assert "kubeadm join" in advised
+    assessment = three_nodes.run("recover", "assess").stdout
+    removal = re.search(r"crictl exec .* member remove [0-9a-f]+", assessment)
+    assert removal is not None, assessment
+    assert "kubeadm join" in assessment
     cluster.machines["cp1"].run("sh", "-c", removal[0])
     cluster.forget_node("cp3")
     cluster.join("cp3")
 
-    standing_cluster.wait_until_whole()
+    three_nodes.wait_until_whole()

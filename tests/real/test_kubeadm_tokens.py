@@ -1,6 +1,6 @@
-"""A kubeadm node that was built anew has a new sa.key: with the snapshot's, a pod talks to the API with its old token.
+"""A rebuilt kubeadm node has a new sa.key. Existing tokens work again after the snapshot's key is restored.
 
-That it gets 401 otherwise is shown on an API server alone, in a fraction of the time (test_recovery_tokens.py).
+test_recovery_tokens.py checks that the tokens are rejected otherwise. It needs only an API server, and is much faster.
 """
 
 from __future__ import annotations
@@ -44,35 +44,38 @@ _ROBOT = {
 
 
 class RebuiltNode:
-    """One node, a service account with a token in a Secret, and our command on the machine beside it."""
+    """One node, a service account whose token is in a Secret, and the CLI on the test host."""
 
     def __init__(self, cluster: KubeadmCluster, kit: KubeadmAssets, etcd: Path) -> None:
-        self.cluster, self.machine, self._etcd = cluster, cluster.machines["cp1"], etcd
+        self.cluster = cluster
+        self.machine = cluster.machines["cp1"]
+        self._etcd = etcd
         self.directory = cluster.network.directory / "kit"
         (self.directory / "store").mkdir(parents=True)
         image = pack_programs(self.directory / "kubectl.tar", name=_IMAGE, programs=[kit.programs / "kubectl"])
         cluster.import_image("cp1", image)
         cluster.kubectl("apply", "-f", "-", said=json.dumps(_ROBOT))
-        wait_for("the service account of pods", lambda: bool(cluster.ask("serviceaccount", "default")), seconds=60)
+        wait_for("the default service account", lambda: bool(cluster.ask("serviceaccount", "default")), seconds=60)
         wait_for("the robot's token", lambda: "token" in cluster.ask("secret", "robot").get("data", {}), seconds=60)
         recipient = self.run("keygen", "--to", "age.key").split()[0]
         (self.directory / "etcd-dr.yaml").write_text(json.dumps(self._config(recipient)))
 
     def _config(self, recipient: str) -> dict[str, Any]:
-        pki, known = self.machine.disk / "etc/kubernetes/pki/etcd", self.directory / "known_hosts"
+        pki = self.machine.disk / "etc/kubernetes/pki/etcd"
+        known_hosts = self.directory / "known_hosts"
         host_key = (self.machine.disk / "etc/ssh/ssh_host_ed25519_key.pub").read_text()
-        known.write_text(f"{self.machine.address} {host_key}")
-        login = {"cacert": "ca.crt", "cert": "healthcheck-client.crt", "key": "healthcheck-client.key"}
+        known_hosts.write_text(f"{self.machine.address} {host_key}")
+        tls_files = {"cacert": "ca.crt", "cert": "healthcheck-client.crt", "key": "healthcheck-client.key"}
         ssh = {
             "user": "admin",
             "identity_file": str(self.cluster.network.identity),
-            "options": [f"UserKnownHostsFile={known}"],
+            "options": [f"UserKnownHostsFile={known_hosts}"],
         }
         node = {"name": "cp1", "address": self.machine.address}
         cluster = {
             "name": "prod",
             "store": "disk",
-            "etcd": {name: str(pki / file) for name, file in login.items()}
+            "etcd": {name: str(pki / file) for name, file in tls_files.items()}
             | {"endpoints": [f"https://{self.machine.address}:2379"]},
             "companions": {"kubeadm": True},
             "control_plane": {"platform": "static-pod", "nodes": [node], "ssh": ssh},
@@ -84,18 +87,18 @@ class RebuiltNode:
             "state_dir": str(self.directory / "state"),
         }
 
-    def run(self, *words: str, seconds: float = 900) -> str:
-        """Run our command, which must succeed, and return what it printed."""
+    def run(self, *args: str, seconds: float = 900) -> str:
+        """Run an etcd-dr command that must succeed, and return its standard output."""
         environ = {"PATH": f"{self._etcd}:{os.environ.get('PATH', '')}", "HOME": str(self.directory)}
-        command = [*self.cluster.network.enter, _COMMAND, *words]
-        done = subprocess.run(
+        command = [*self.cluster.network.enter, _COMMAND, *args]
+        result = subprocess.run(
             command, env=environ, cwd=self.directory, capture_output=True, text=True, check=False, timeout=seconds
         )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
 
-    def build_anew(self) -> None:
-        """Have new keys for service accounts, as a new node of kubeadm has them, and lose etcd's data."""
+    def reinstall(self) -> None:
+        """Regenerate the service account keys and delete etcd's data, as if the node had been reinstalled."""
         self.machine.run(
             "sh", "-c", "rm /etc/kubernetes/pki/sa.*; kubeadm init phase certs sa --config /etc/kubeadm.yaml"
         )
@@ -104,26 +107,26 @@ class RebuiltNode:
         self.machine.boot()
         self.cluster.wait_for_api("cp1")
 
-    def plan(self, *words: str) -> dict[str, Any]:
+    def plan(self, *args: str) -> dict[str, Any]:
         """Plan to restore the snapshot, and return the plan."""
-        made = self.run("recover", "plan", "--roll-back", "-o", "json", *words)
-        (self.directory / "plan.json").write_text(made)
-        plan: dict[str, Any] = json.loads(made)
+        output = self.run("recover", "plan", "--roll-back", "-o", "json", *args)
+        (self.directory / "plan.json").write_text(output)
+        plan: dict[str, Any] = json.loads(output)
         return plan
 
-    def ask_from_pod(self, name: str) -> str:
-        """Return what the API answers a new pod that has the token in the Secret, when it asks who it is."""
-        place = "/var/run/secrets/kubernetes.io/serviceaccount"
+    def whoami_in_pod(self, name: str) -> str:
+        """Run `kubectl auth whoami` in a new pod with the Secret's token, and return the output."""
+        mount_path = "/var/run/secrets/kubernetes.io/serviceaccount"
         container = {
             "name": "kubectl",
             "image": _IMAGE,
             "imagePullPolicy": "Never",
             "args": ["auth", "whoami"],
-            "volumeMounts": [{"name": "token", "mountPath": place}],
+            "volumeMounts": [{"name": "token", "mountPath": mount_path}],
         }
         spec = {
             "automountServiceAccountToken": False,
-            "restartPolicy": "OnFailure",  # kube-proxy needs a minute or so to know the restored Services
+            "restartPolicy": "OnFailure",  # kube-proxy needs about a minute to sync the restored Services
             "tolerations": [{"operator": "Exists"}],
             "containers": [container],
             "volumes": [{"name": "token", "secret": {"secretName": "robot"}}],
@@ -134,22 +137,21 @@ class RebuiltNode:
         def has_succeeded() -> bool:
             return self.cluster.ask("pod", name).get("status", {}).get("phase") == "Succeeded"
 
-        wait_for(f"an answer for pod {name}", has_succeeded, seconds=300, every=1)
+        wait_for(f"pod {name} to succeed", has_succeeded, seconds=300, every=1)
         return self.cluster.kubectl("logs", name)
 
 
-def test_pod_talks_to_the_api_with_its_old_token(
+def test_old_token_works_in_a_pod_after_the_service_account_key_is_restored(
     kubeadm_cluster: Callable[[int], KubeadmCluster], kubeadm_kit: KubeadmAssets, kube_etcd: EtcdBinaries
 ) -> None:
-    """The plan tells that the key is another one, and how the old one comes back."""
     node = RebuiltNode(kubeadm_cluster(1), kubeadm_kit, kube_etcd.etcd.parent)
-    assert _ROBOT_NAME in node.ask_from_pod("before")
+    assert _ROBOT_NAME in node.whoami_in_pod("before")
     node.run("snapshot", "save")
-    node.build_anew()
+    node.reinstall()
 
-    [told] = node.plan()["surroundings"]
+    [difference] = node.plan()["surroundings"]
     node.plan("--put-back", "all")
     node.run("recover", "run", "--plan", "plan.json", "--yes")
 
-    assert told["code"] == "tokens.refused"
-    assert _ROBOT_NAME in node.ask_from_pod("after")
+    assert difference["code"] == "tokens.refused"
+    assert _ROBOT_NAME in node.whoami_in_pod("after")

@@ -1,4 +1,4 @@
-"""kubeadm upgrades the etcd of a real node, as the check foretold, and the way back is there."""
+"""The `upgrade` commands before and after kubeadm upgrades etcd on a real node."""
 
 from __future__ import annotations
 
@@ -18,42 +18,45 @@ from tools.node_disk import REGISTRY
 pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
 
 
-def test_kubeadm_upgrades_etcd_as_the_check_foretold(
+def test_kubeadm_upgrade_matches_the_check_and_leaves_rollback_paths(
     protected_cluster: Callable[..., ProtectedCluster], kube_etcd: EtcdBinaries
 ) -> None:
-    """Everything that a start of the next release goes by is seen on the node; then `kubeadm upgrade apply` brings that release."""
     new = etcd("3.6")
     protected = protected_cluster(1, cron="@yearly")
     cluster = protected.cluster
 
-    before = answer(protected, "check", "--to", "3.6", "--keep")
+    before = run_upgrade_command(protected, "check", "--to", "3.6", "--keep")
 
     assert before["not_looked_at"] == []
     # A single node has no fault tolerance, and etcd's upgrade guide requires 3.5.32 or later before 3.6.
     expected = ["upgrade.cluster_unwell"] + (["upgrade.patch"] if kube_etcd.release < (3, 5, 32) else [])
-    assert [each["code"] for each in before["findings"]] == expected
+    assert [finding["code"] for finding in before["findings"]] == expected
     assert before["members"][0]["program"].startswith(f"{REGISTRY}/etcd:3.5")
 
     upgrade_etcd(protected, new)
     cluster.wait_until_it_works()
-    after, back = answer(protected, "status"), answer(protected, "back")
+    after = run_upgrade_command(protected, "status")
+    rollback = run_upgrade_command(protected, "back")
 
     assert after["members"] == [
         {"member": "cp1", "version": str(new.version), "cluster_version": "3.6", "storage_version": "3.6"}
     ]
     assert after["kept_snapshot"]["id"] == before["way_back"]["snapshot"]
-    assert [way["name"] for way in back["ways"] if way["is_open"]] == ["downgrade", "snapshot"]
-    assert before["members"][0]["program"] in json.dumps(back["ways"]), "the image to go back to is named"
+    assert [path["name"] for path in rollback["ways"] if path["is_open"]] == ["downgrade", "snapshot"]
+    assert before["members"][0]["program"] in json.dumps(rollback["ways"]), "the rollback must specify the old image"
 
 
-def answer(protected: ProtectedCluster, *words: str) -> dict[str, Any]:
-    done = protected.run("upgrade", *words, "-o", "json")
-    assert done.stdout, done.stderr
-    return json.loads(done.stdout)
+def run_upgrade_command(protected: ProtectedCluster, *args: str) -> dict[str, Any]:
+    result = protected.run("upgrade", *args, "-o", "json")
+    assert result.stdout, result.stderr
+    return json.loads(result.stdout)
 
 
 def upgrade_etcd(protected: ProtectedCluster, new: EtcdBinaries) -> None:
-    """Let kubeadm bring the etcd that its configuration names, as the check advises for a patch that Kubernetes skips."""
+    """Set etcd's image tag in kubeadm's configuration, and apply it.
+
+    `upgrade check` recommends this for a patch release that Kubernetes skips.
+    """
     cluster = protected.cluster
     programs = [path for path in (new.etcd, new.etcdctl, new.etcdutl) if path is not None]
     archive = cluster.network.directory / "new.tar"

@@ -5,6 +5,7 @@ test_restore_on_nodes.py runs them on real kubeadm nodes.
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import sys
@@ -15,27 +16,30 @@ from pathlib import Path
 import pytest
 
 from etcd_dr import __version__
+from real.kubeadm.machines import wait_for
 from real.kubeadm.user import answer_prompts
 from real.peers.kube_apiserver import KubeApiserver
-from real.readme_room import (
+from real.peers.local_cluster import EtcdBinaries
+from real.readme_sandbox import (
     CHECK_INSTALLATION,
     HOME,
     INSTALL,
     PROTECT_WITH_HELM,
     RESTORE,
     TRY_IT,
-    Room,
+    Sandbox,
     control_plane_node,
-    why_not,
+    sandbox_skip_reason,
 )
 from real.tutorials import KUBEADM, SYSTEMD, missing_lines
 from tools.release import Release, make_chart
 
-pytestmark = [pytest.mark.timeout(300), pytest.mark.skipif(bool(why_not()), reason=why_not())]
+pytestmark = [pytest.mark.timeout(300), pytest.mark.skipif(bool(sandbox_skip_reason()), reason=sandbox_skip_reason())]
 
 _COMMAND = Path(sys.prefix) / "bin" / "etcd-dr"
 _RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
-# This server is older than the chart asks for, and has no controllers: what the release consists of is given to it as it is.
+# This API server is older than the chart requires and has no controllers, so the rendered manifests are applied
+# directly.
 _HELM = """\
 case $1 in
   install) shift; {helm} template "$@" --no-hooks --kube-version 1.34 --set podDisruptionBudget.enabled=false > rendered.yaml
@@ -62,7 +66,7 @@ _HELM_INSTALLATIONS = {
 }
 
 
-def test_make_targets_exist():
+def test_make_targets_exist() -> None:
     """`make demo` has its own test, and `make test` runs this one."""
     targets = [line.split()[1] for line in TRY_IT.splitlines()]
 
@@ -71,67 +75,94 @@ def test_make_targets_exist():
         assert re.search(rf"^{target}:", Path(__file__).parents[2].joinpath("Makefile").read_text(), re.MULTILINE)
 
 
-def test_documented_output_is_compared_without_its_variable_parts():
+def test_documented_output_is_compared_without_its_variable_parts() -> None:
     documented = "snapshot  20261223T001242Z-97c6fead8130 ... consistent\nsize 463 kB\n"
 
     assert missing_lines(documented, "snapshot 20270101T000000Z-abcdefabcdef is consistent\nsize   1.2 MB") == []
     assert missing_lines(documented, "snapshot 20270101T000000Z-abcdefabcdef is intact") == documented.splitlines()
 
 
-def test_commands_work_as_written(kube_etcd, stock_program):
+def test_commands_work_as_written(kube_etcd: EtcdBinaries, stock_program: Callable[[str], Path]) -> None:
     """On one node: follow the systemd tutorial, lose etcd's data, and restore it with the README's command."""
     with control_plane_node(kube_etcd, zstd=stock_program("zstd")) as node:
 
         def wait_for_snapshot():
             node.wait_for("the first scheduled snapshot", "etcd-dr snapshot list | grep consistent")
 
-        SYSTEMD.follow(node.done, before={"list snapshots": wait_for_snapshot})
+        SYSTEMD.follow(node.succeed, before={"list snapshots": wait_for_snapshot})
         node.wait_for("the restart of the operator", "test $(grep -c '\"operator.started\"' /var/log/etcd-dr) = 2")
 
         # The README tells the user to keep only the store's URL, its credentials and the key.
-        node.done('kill "$(cat /run/etcd-dr.pid)"; rm -rf /etc/etcd-dr')
-        assert "This machine is ready to run a restore." in node.done(f"{RESTORE.rstrip()} --dry-run")
+        node.succeed('kill "$(cat /run/etcd-dr.pid)"; rm -rf /etc/etcd-dr')
+        assert "This machine is ready to run a restore." in node.succeed(f"{RESTORE.rstrip()} --dry-run")
 
         damage_data(node)
         result = answer_prompts(node.command(RESTORE))
 
-        assert (result.status, result.prompts) == (0, ["plan"]), result.output
-        assert "before" in node.done("etcdctl get /kept")
+        assert result.status == 0, result.output
+        assert result.prompts == ["plan"], result.output
+        assert "before" in node.succeed("etcdctl get /kept")
 
 
-def test_installed_archive_checks_existing_backups(kube_etcd, stock_program):
+def test_installed_archive_checks_existing_backups(
+    kube_etcd: EtcdBinaries, stock_program: Callable[[str], Path]
+) -> None:
     with control_plane_node(kube_etcd, zstd=stock_program("zstd")) as node:
-        node.done(INSTALL)
-        lay_backups(node)
+        node.succeed(INSTALL)
+        write_cron_backups(node)
 
-        watched = node.run("etcd-dr watch /var/backups/etcd")
+        result = node.run("etcd-dr watch /var/backups/etcd")
 
-        assert (watched.returncode, missing_lines(_WATCH_OUTPUT, watched.stdout)) == (2, []), watched.stdout
-        assert "intact: all pages read" in node.done("etcd-dr snapshot status /var/backups/etcd/mon.db")
-
-
-def lay_backups(node: Room) -> None:
-    """Leave what a cron job has written whose disk became full two days ago."""
-    for hours, name, spoil in ((52, "mon", ":"), (28, "tue", "truncate -s 9000"), (4, "wed", "truncate -s 0")):
-        written = datetime.now(UTC) - timedelta(hours=hours)
-        file = f"/var/backups/etcd/{name}.db"
-        node.done(f"etcdctl snapshot save {file}; {spoil} {file}; touch -d {written:%Y-%m-%dT%H:%M:%SZ} {file}")
+        assert result.returncode == 2, result.stdout
+        assert missing_lines(_WATCH_OUTPUT, result.stdout) == [], result.stdout
+        assert "intact: all pages read" in node.succeed("etcd-dr snapshot status /var/backups/etcd/mon.db")
 
 
-def damage_data(node: Room) -> None:
-    """Cut etcd's database while its pod is away, and let it end in the kubelet's back-off: no look meets a start."""
-    node.done("mv /etc/kubernetes/manifests/etcd.yaml .")
-    node.wait_for("the end of etcd", 'test -z "$(crictl ps -q --name etcd)"')
-    node.done("truncate -s 9000 /var/lib/etcd/member/snap/db; echo 600 > /var/lib/kubelet/back-off")
-    node.done(": > /var/lib/kubelet/etcd.log; mv etcd.yaml /etc/kubernetes/manifests/")
-    node.wait_for("its failure", 'test -s /var/lib/kubelet/etcd.log -a -z "$(crictl ps -q --name etcd)"')
+def write_cron_backups(node: Sandbox) -> None:
+    """Write the files of a daily backup job whose disk became full two days ago."""
+
+    def save(name: str, *, hours_ago: int, truncate_to: int | None = None) -> None:
+        file = f"/var/backups/etcd/{name}"
+        node.succeed(f"etcdctl snapshot save {file}")
+        if truncate_to is not None:
+            node.succeed(f"truncate -s {truncate_to} {file}")
+        written_at = datetime.now(UTC) - timedelta(hours=hours_ago)
+        node.succeed(f"touch -d {written_at:%Y-%m-%dT%H:%M:%SZ} {file}")
+
+    save("mon.db", hours_ago=52)
+    save("tue.db", hours_ago=28, truncate_to=9000)
+    save("wed.db", hours_ago=4, truncate_to=0)
+
+
+def etcd_container(node: Sandbox) -> dict[str, object]:
+    [container] = json.loads(node.succeed("crictl ps -a -o json"))["containers"]
+    return container
+
+
+def damage_data(node: Sandbox) -> None:
+    """Truncate etcd's database, and wait until etcd has crashed and is in a long restart back-off.
+
+    An assessment that coincides with a restart would find a running etcd process.
+    """
+    healthy_id = etcd_container(node)["id"]
+    node.succeed("mv /etc/kubernetes/manifests/etcd.yaml .")
+    wait_for("etcd to stop", lambda: etcd_container(node)["state"] == "CONTAINER_EXITED", seconds=60)
+    node.succeed("truncate -s 9000 /var/lib/etcd/member/snap/db; echo 600 > /var/lib/kubelet/back-off")
+    node.succeed(": > /var/lib/kubelet/etcd.log; mv etcd.yaml /etc/kubernetes/manifests/")
+
+    def has_crashed() -> bool:
+        # The first restart has no back-off. Use a single listing, so that the state is the new container's state.
+        container = etcd_container(node)
+        return container["id"] != healthy_id and container["state"] == "CONTAINER_EXITED"
+
+    wait_for("etcd to crash", has_crashed, seconds=60)
 
 
 @pytest.mark.parametrize("page", _HELM_INSTALLATIONS)
 def test_kubernetes_accepts_the_documented_installation(
     fresh_kube_apiserver: Callable[..., KubeApiserver], stock_program: Callable[[str], Path], tmp_path: Path, page: str
 ) -> None:
-    """Secrets, chart and values are accepted as they are written, and `kubectl get` knows what it is asked for."""
+    """The API server accepts the Secrets and the rendered chart, and `kubectl get` recognizes the resource type."""
     server = fresh_kube_apiserver()
     programs = {
         "ctr": ":",
@@ -139,14 +170,14 @@ def test_kubernetes_accepts_the_documented_installation(
         "helm": _HELM.format(helm=stock_program("helm")),
         "etcd-dr": f'exec {_COMMAND} "$@"',
     }
-    with Room(tmp_path, programs=programs) as room:
-        make_chart(_RELEASE, room.file(HOME))
-        pki = room.file("/etc/kubernetes/pki/etcd")
+    with Sandbox(tmp_path, programs=programs) as sandbox:
+        make_chart(_RELEASE, sandbox.file(HOME))
+        pki = sandbox.file("/etc/kubernetes/pki/etcd")
         pki.mkdir(parents=True)
         for name in ("ca.crt", "healthcheck-client.crt", "healthcheck-client.key"):
             (pki / name).write_text(name)
-        shutil.copyfile(server.admin_kubeconfig, room.file("/etc/kubernetes/admin.conf"))
+        shutil.copyfile(server.admin_kubeconfig, sandbox.file("/etc/kubernetes/admin.conf"))
 
-        said = room.done(_HELM_INSTALLATIONS[page])
+        output = sandbox.succeed(_HELM_INSTALLATIONS[page])
 
-        assert "deployment.apps/etcd-dr created" in said
+        assert "deployment.apps/etcd-dr created" in output

@@ -1,7 +1,6 @@
-"""Where the advice ends on real members, and whether it lost what it said: keys are counted before and after.
+"""Runs the recommended recovery on real members, and compares the predicted data loss with the actual loss.
 
-A row has the size of a cluster, orders for `Disasters` (see `rows.bend`), and the ways that are then carried out, one
-after the other. The situations are those of tests/scenarios/test_recovery_advice.py.
+tests/scenarios/test_recovery_advice.py covers the same failures with fakes.
 """
 
 from __future__ import annotations
@@ -10,7 +9,8 @@ import os
 import re
 import signal
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import HandsNeeded, NothingPossible
 from etcd_dr.hints import hint
 from real.full_database import has_room
@@ -27,274 +28,530 @@ from real.member_log import change_member, wait_until_ended
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.recovery_rig import RecoveryRig
-from rows import bend, rows
 
-FreshCluster = Callable[..., LocalCluster]
+MakeDriver = Callable[..., RecoveryRig]
 
-
-class Disasters(RecoveryRig):
-    def follow_advice(self) -> str:
-        """Carry a plan out and return its way. Each key is one revision, so the lost keys are the true loss."""
-        plan = self.advised_plan()
-        assert self.run(plan).state is RecoveryState.FINISHED
-        self.statements.clear()
-        promised, lost = plan.chosen.loss, self.lost_keys()
-        if plan.method is RecoveryMethod.REPAIR or promised.label.startswith(
-            ("none", "possibly the most recent writes", "any data that exists only on", "only the conflicting data")
-        ):
-            assert (lost, promised.revisions or 0) == (0, 0)
-        else:
-            lower_bound = re.search(r"at least (\d+) revision", promised.text)
-            assert 0 < (int(lower_bound[1]) if lower_bound else 1) <= lost, promised.text
-            assert promised.revisions is None or promised.revisions >= lost, promised.text
-        return (
-            f"{plan.method} {plan.chosen.target}"
-            if plan.method in (RecoveryMethod.REPLACE, RecoveryMethod.REBUILD)
-            else plan.method
-        )
-
-    def is_advised(self, way: str) -> None:
-        assert self.advised_plan().method == way
-
-    def is_refused(self, because: str | None = None) -> str:
-        with pytest.raises(NothingPossible) as raised:
-            self.advised_plan()
-        text = hint(raised.value.message, raised.value.next_step)
-        assert because is None or because in text
-        return text
-
-    def ask(self, way: str, member: str) -> None:
-        self.options = PlanOptions(method=RecoveryMethod(way), member=member)
-
-    def start(self, *names: str) -> None:
-        for name in names:
-            self.cluster.member(name).start()
-
-    def wait_for(self, *names: str) -> None:
-        for name in names:
-            self.cluster.member(name).wait_until_healthy()
-
-    def start_alone(self, name: str) -> None:
-        """Start a member on an empty disk, where it makes its files and waits for the others."""
-        self.start(name)
-        self.cluster.member(name).wait_until((self.data_dir(name) / "member" / "wal").is_dir, deadline_seconds=30)
-
-    def add(self, name: str, *, votes: bool = True) -> None:
-        learner = self.cluster.add_learner(name)
-        if votes:
-            change_member(self.cluster, "promote", learner)
-        self.cluster.write_node_files(self.directory / "nodes")
-
-    def remove(self, name: str) -> None:
-        change_member(self.cluster, "remove", self.cluster.member(name))
-        wait_until_ended(self.cluster.member(name))
-
-    def rename(self, name: str, to: str) -> None:
-        member = self.cluster.member(name)
-        member.stop()
-        member.settings = replace(member.settings, name=to)
-        member.start()
-        member.wait_until_healthy()
-
-    def replace_machine(self, name: str, by: str) -> None:
-        """Configure a node with another name and peer address in the place of one that is said to be lost."""
-        dead, [port], nodes = self.cluster.member(name).settings, free_ports(1), self.directory / "nodes"
-        (nodes / name).rename(nodes / by)
-        self.change_command(by, lambda words: [word.replace(f":{dead.peer_port}", f":{port}") for word in words])
-        self.change_command(by, lambda words: [word.replace(f"--name={name}", f"--name={by}") for word in words])
-        self.statements[name] = UserDeclaration.LOST
-
-    def delete(self, pattern: str, *names: str) -> None:
-        """Delete files; a running etcd whose directories are gone as well ends within 30 s."""
-        for path in [path for name in names for path in self.data_dir(name).glob(pattern) if path.is_file()]:
-            path.unlink()
-
-    def hang(self, name: str) -> None:
-        pid = self.cluster.member(name).pid
-        assert pid is not None
-        os.kill(pid, signal.SIGSTOP)
-
-    def defragment(self, name: str) -> None:
-        """Bring all of its log into the database."""
-        with self.cluster.member(name).gateway() as gateway:
-            gateway.call("/v3/maintenance/defragment", {})
-
-    def spoil_log(self, name: str) -> None:
-        wal = max(self.data_dir(name).glob("member/wal/*.wal"))
-        wal.write_bytes(wal.read_bytes().replace(b"value-15", b"spoiled!"))
-        self.start(name)
-        wait_until_ended(self.cluster.member(name))
-
-    def lose_newest_log(self, name: str) -> None:
-        """etcd would start, and ignore every write until its log is as long as it was."""
-        [wal], long_before = self.data_dir(name).glob("member/wal/*.wal"), self._database(name).stat().st_mtime - 60
-        os.truncate(wal, 64_000_001)  # longer than etcd allocates: full, so that another one was begun
-        os.utime(wal, (long_before, long_before))
-
-    def spoil_database(self, name: str) -> None:
-        with self._database(name).open("r+b") as database:
-            database.write(b"\xff" * 16384)
-
-    def change_a_value(self, name: str) -> None:
-        """etcd notices nothing. It waits as long as it can for a leader, since one that leads cannot be replaced."""
-        member, path = self.cluster.member(name), self._database(name)
-        path.write_bytes(path.read_bytes().replace(b"value-7", b"VALUE-7"))
-        member.settings = replace(member.settings, flags=(*member.settings.flags, "--election-timeout=50000"))
-        member.start()
-        self.cluster.wait_until_healthy()
-
-    def move_data_and_put_it_back_as_told(self) -> None:
-        for member in self.cluster.members:
-            (member.data_dir / "member").rename(member.data_dir / "before")
-        told = self.is_refused("move the data back")
-        for member in self.cluster.members:
-            command = f"mv -- {member.data_dir}/before {member.data_dir}/member"
-            assert command in told
-            subprocess.run(command.split(), check=True)
-
-    def _database(self, name: str) -> Path:
-        return self.data_dir(name) / "member" / "snap" / "db"
+# In these tests, a plan whose loss label has one of these prefixes must not lose any key.
+LOSSLESS_LABELS = (
+    "none",
+    "possibly the most recent writes",
+    "any data that exists only on",
+    "only the conflicting data",
+)
 
 
-ALL = "m1 m2 m3"
-MORE_THAN_SAVED = "fill 10; take_snapshot; fill 30"
-ONE_BEGAN = f"fill 40; take_snapshot; fill 5; wipe {ALL}; start_alone m1; is_advised restore"
-ALL_BEGAN = f"start m2 m3; wait_for {ALL}; is_refused 'bootstrapped again'"
-
-DISASTERS = {
-    "kubeadm's first node began anew with its old ids": (
-        1,
-        "add m2; add m3; fill 40; stop m2 m3; wipe m1; start m1; wait_for m1; is_refused; ask rebuild m2",
-        "rebuild m2",
-    ),
-    "empty disks: alone and waiting, serving, and stopped": (3, f"{ONE_BEGAN}; {ALL_BEGAN}; stop {ALL}", "restore"),
-    "all serve from deleted files": (3, f"fill 40; delete **/* {ALL}", "replace"),
-    "a new machine in the place of a dead one": (3, "fill 40; wipe m3; replace_machine m3 m4", "replace m4"),
-    "data was moved": (1, f"{MORE_THAN_SAVED}; stop m1; move_data_and_put_it_back_as_told", "start"),
-}
-IN_EVERY_VERSION = {
-    "the last copy is a deleted file": (3, "fill 40; wipe m1 m2; delete **/* m3", "rebuild m3"),
-    "the database was deleted and the log is whole": (
-        1,
-        f"{MORE_THAN_SAVED}; stop m1; delete member/snap/db m1",
-        "start",
-    ),
-}
-RARER = {
-    "all lost their logs": (3, f"fill 40; delete member/wal/* {ALL}", "replace"),
-    "all lost their databases": (3, f"fill 40; delete member/snap/* {ALL}", "replace"),
-    "the last copy has kept its log": (3, "fill 40; wipe m1 m2; delete member/snap/* m3", "rebuild m3"),
-    "the last copy hangs": (3, f"{MORE_THAN_SAVED}; defragment m3; wipe m1 m2; delete **/* m3; hang m3", "rebuild m3"),
-    "the newest file of the log is gone": (1, "fill 30; stop m1; lose_newest_log m1", "rebuild m1"),
-    "one lags and one forgot its data": (
-        3,
-        "fill 10; stop m1; fill 40; stop m2 m3; wipe m3; start_alone m3",
-        "start, replace m3",
-    ),
-    "two have one name": (3, "fill 40; rename m2 m1; wipe m3", "replace m3"),
-    "a corrupt disk": (3, "fill 20; stop m3; spoil_database m3; wait_for m1", "replace m3"),
-    "one value differs": (3, "fill 20; stop m3; wait_for m1 m2; change_a_value m3", "replace m3"),
-    "a learner lost its disk": (3, "fill 20; add m4 votes=False; wipe m4", "replace m4"),
-    "the snapshot has more than the survivor": (
-        3,
-        "fill 10; stop m3; fill 30; take_snapshot; fill 5; wipe m1 m2",
-        "restore",
-    ),
-    "two of five are wiped": (5, "fill 40; wipe m4 m5; wait_for m1", "replace m4, replace m5"),
-    "two of five are left": (5, f"{MORE_THAN_SAVED}; wipe {ALL}", "rebuild"),
-}
-RARER_IN_EVERY_VERSION = {
-    "the log is damaged": (1, f"{MORE_THAN_SAVED}; stop m1; spoil_log m1", "rebuild m1"),
-    "a removed member has the last data": (3, f"{MORE_THAN_SAVED}; remove m3; wipe m1 m2", "rebuild m3"),
-    "all are stopped": (3, f"fill 20; stop {ALL}", "start"),
-    "the survivor is stopped": (3, "fill 20; stop m3; wipe m1 m2", "rebuild m3"),
-}
+@pytest.fixture
+def make_driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[MakeDriver]:
+    """Return a function that starts a cluster. It takes the same arguments as `fresh_cluster`."""
+    with ExitStack() as stack:
+        yield lambda **settings: stack.enter_context(RecoveryRig(fresh_cluster(**settings), tmp_path))
 
 
-def marked(table: dict[str, tuple[int, str, str]], *marks: pytest.MarkDecorator) -> dict[str, object]:
-    return {name: pytest.param(*row, marks=marks) for name, row in table.items()}
+def recover_and_check_loss(driver: RecoveryRig) -> Plan:
+    """Plan and run a recovery, assert that the plan predicted the data loss, and return the plan."""
+    plan = driver.recommended_plan()
+    assert driver.run(plan).state is RecoveryState.FINISHED
+    driver.statements.clear()
+    predicted = plan.chosen.loss
+    lost_revisions = driver.count_lost_keys()  # each key was written in its own revision
+    if plan.method is RecoveryMethod.REPAIR or predicted.label.startswith(LOSSLESS_LABELS):
+        assert lost_revisions == 0
+        assert not predicted.revisions
+    else:
+        lower_bound = re.search(r"at least (\d+) revision", predicted.text)
+        assert 0 < (int(lower_bound[1]) if lower_bound else 1) <= lost_revisions, predicted.text
+        assert predicted.revisions is None or predicted.revisions >= lost_revisions, predicted.text
+    return plan
 
 
-def come_back(cluster: LocalCluster, directory: Path, orders: str, ways: str) -> None:
-    with Disasters(cluster, directory) as rig:
-        bend(rig, orders)
-
-        for way in ways.split(", "):
-            assert rig.follow_advice().startswith(way)
-
-        assert not rig.settled().alarms
+def assert_healthy(driver: RecoveryRig) -> None:
+    assert not driver.wait_for_healthy_assessment().alarms
 
 
-@rows("size, orders, ways", DISASTERS | marked(RARER, pytest.mark.matrix))
-def test_cluster_comes_back(fresh_cluster: FreshCluster, tmp_path: Path, size: int, orders: str, ways: str) -> None:
-    come_back(fresh_cluster(size=size), tmp_path, orders, ways)
+def assert_planning_fails(driver: RecoveryRig) -> str:
+    """Assert that the planner selects no method, and return its error message and hint."""
+    with pytest.raises(NothingPossible) as raised:
+        driver.recommended_plan()
+    return hint(raised.value.message, raised.value.next_step)
+
+
+def write_keys_before_and_after_a_snapshot(driver: RecoveryRig) -> None:
+    driver.fill(10)
+    driver.take_snapshot()
+    driver.fill(30)
+
+
+def start_without_peers(driver: RecoveryRig, name: str) -> None:
+    """Start a wiped member, and wait until it has created its WAL directory."""
+    driver.start(name)
+    driver.cluster.member(name).wait_until((driver.data_dir(name) / "member" / "wal").is_dir, deadline_seconds=30)
+
+
+def add_member(driver: RecoveryRig, name: str, *, is_learner: bool = False) -> None:
+    member = driver.cluster.add_learner(name)
+    if not is_learner:
+        change_member(driver.cluster, "promote", member)
+    driver.cluster.write_node_files(driver.directory / "nodes")
+
+
+def delete_files(driver: RecoveryRig, pattern: str, *names: str) -> None:
+    """Delete these members' matching files. Directories are kept, because etcd exits within 30 s without them."""
+    for name in names:
+        for path in list(driver.data_dir(name).glob(pattern)):
+            if path.is_file():
+                path.unlink()
+
+
+def database_path(driver: RecoveryRig, name: str) -> Path:
+    return driver.data_dir(name) / "member" / "snap" / "db"
+
+
+@pytest.mark.matrix
+@pytest.mark.every_etcd
+def test_starts_a_stopped_cluster(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(20)
+    driver.stop("m1", "m2", "m3")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.START
+    assert_healthy(driver)
+
+
+def test_starts_a_member_after_the_printed_command_moves_its_data_back(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=1)
+    write_keys_before_and_after_a_snapshot(driver)
+    driver.stop("m1")
+    data_dir = driver.data_dir("m1")
+    (data_dir / "member").rename(data_dir / "before")
+    message = assert_planning_fails(driver)
+    command = f"mv -- {data_dir}/before {data_dir}/member"
+    assert "move the data back" in message
+    assert command in message
+    subprocess.run(command.split(), check=True)
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.START
+    assert_healthy(driver)
 
 
 @pytest.mark.every_etcd
-@rows("size, orders, ways", IN_EVERY_VERSION | marked(RARER_IN_EVERY_VERSION, pytest.mark.matrix))
-def test_every_etcd_comes_back(fresh_cluster: FreshCluster, tmp_path: Path, size: int, orders: str, ways: str) -> None:
-    come_back(fresh_cluster(size=size), tmp_path, orders, ways)
+def test_starts_a_member_that_lost_its_database_but_has_a_complete_wal(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=1)
+    write_keys_before_and_after_a_snapshot(driver)
+    driver.stop("m1")
+    delete_files(driver, "member/snap/db", "m1")
 
+    plan = recover_and_check_loss(driver)
 
-def test_rebuilds_from_the_survivor_after_an_emptied_majority_loses_quorum(fresh_cluster, tmp_path) -> None:
-    with Disasters(fresh_cluster(size=3), tmp_path) as rig:
-        rig.fill(10)
-        rig.take_snapshot()
-        rig.fill(30)
-        rig.stop("m3")
-        rig.wipe("m1", "m2")
-        rig.start("m1", "m2")
-        rig.fill(3)
-        rig.stop("m1")
-        rig.is_refused("--method rebuild --member m3")
-        rig.ask("rebuild", "m3")
-
-        outcome = rig.run(rig.advised_plan())
-
-        assert outcome.state is RecoveryState.FINISHED
-        assert rig.lost_keys() == 3  # only the writes to the emptied cluster
-
-
-def test_forced_new_cluster_is_never_started(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """The run waits for a person to take the flag out; then the member comes back, and nobody was thrown out."""
-    with Disasters(fresh_cluster(), tmp_path) as rig:
-        process = bend(rig, "fill 20; stop m3; fill 20").cluster.member("m1").pid
-        rig.change_command("m3", lambda words: [*words, "--force-new-cluster"])
-        plan = rig.advised_plan()
-
-        with pytest.raises(HandsNeeded, match="Remove --force-new-cluster from"):
-            rig.run(plan)
-        rig.change_command("m3", lambda words: words[:-1])
-
-        assert (plan.method, rig.resume(plan).state) == (RecoveryMethod.REPAIR, RecoveryState.FINISHED)
-        assert (rig.lost_keys(), rig.is_running("m3"), rig.cluster.member("m1").pid) == (0, True, process)
+    assert plan.method is RecoveryMethod.START
+    assert_healthy(driver)
 
 
 @pytest.mark.matrix
-def test_nospace_is_repaired_without_losing_a_key(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """One key written over and over fills the quota with its history; compacting gives the room back."""
-    with Disasters(fresh_cluster(quota_bytes=16 << 20), tmp_path) as rig, rig.cluster.gateway() as gateway:
-        rig.fill(20)
+def test_starts_the_members_with_data_before_replacing_an_empty_member(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(10)
+    driver.stop("m1")
+    driver.fill(40)
+    driver.stop("m2", "m3")
+    driver.wipe("m3")
+    start_without_peers(driver, "m3")
+
+    first_plan = recover_and_check_loss(driver)
+    second_plan = recover_and_check_loss(driver)
+
+    assert first_plan.method is RecoveryMethod.START
+    assert second_plan.method is RecoveryMethod.REPLACE
+    assert second_plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        pytest.param("**/*", id="all files"),
+        pytest.param("member/wal/*", id="WAL", marks=pytest.mark.matrix),
+        pytest.param("member/snap/*", id="database", marks=pytest.mark.matrix),
+    ],
+)
+def test_replaces_members_that_all_serve_from_deleted_files(make_driver: MakeDriver, pattern: str) -> None:
+    driver = make_driver(size=3)
+    driver.fill(40)
+    delete_files(driver, pattern, "m1", "m2", "m3")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REPLACE
+    assert_healthy(driver)
+
+
+def test_replaces_a_lost_node_with_a_node_that_has_another_name_and_peer_url(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(40)
+    driver.wipe("m3")
+    old_port = driver.cluster.member("m3").settings.peer_port
+    [new_port] = free_ports(1)
+    (driver.directory / "nodes/m3").rename(driver.directory / "nodes/m4")
+    driver.change_command("m4", lambda args: [arg.replace(f":{old_port}", f":{new_port}") for arg in args])
+    driver.change_command("m4", lambda args: [arg.replace("--name=m3", "--name=m4") for arg in args])
+    driver.statements["m3"] = UserDeclaration.LOST
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REPLACE
+    assert plan.chosen.target == "m4"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_replaces_a_wiped_member_while_the_other_two_have_the_same_name(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(40)
+    member = driver.cluster.member("m2")
+    member.stop()
+    member.settings = replace(member.settings, name="m1")
+    member.start()
+    member.wait_until_healthy()
+    driver.wipe("m3")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REPLACE
+    assert plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_replaces_a_member_with_a_corrupt_database(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(20)
+    driver.stop("m3")
+    with database_path(driver, "m3").open("r+b") as database:
+        database.write(b"\xff" * 16384)
+    driver.wait_until_healthy("m1")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REPLACE
+    assert plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_replaces_a_member_with_a_changed_value_that_etcd_does_not_detect(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(20)
+    driver.stop("m3")
+    driver.wait_until_healthy("m1", "m2")
+    database = database_path(driver, "m3")
+    database.write_bytes(database.read_bytes().replace(b"value-7", b"VALUE-7"))
+    member = driver.cluster.member("m3")
+    # A leader cannot be replaced. The maximum election timeout keeps this member a follower.
+    member.settings = replace(member.settings, flags=(*member.settings.flags, "--election-timeout=50000"))
+    member.start()
+    driver.cluster.wait_until_healthy()
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REPLACE
+    assert plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_replaces_a_wiped_learner(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(20)
+    add_member(driver, "m4", is_learner=True)
+    driver.wipe("m4")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REPLACE
+    assert plan.chosen.target == "m4"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_replaces_two_of_five_members_one_at_a_time(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=5)
+    driver.fill(40)
+    driver.wipe("m4", "m5")
+    driver.wait_until_healthy("m1")
+
+    first_plan = recover_and_check_loss(driver)
+    second_plan = recover_and_check_loss(driver)
+
+    assert first_plan.method is RecoveryMethod.REPLACE
+    assert first_plan.chosen.target == "m4"
+    assert second_plan.method is RecoveryMethod.REPLACE
+    assert second_plan.chosen.target == "m5"
+    assert_healthy(driver)
+
+
+def test_rebuilds_on_request_after_the_first_member_bootstraps_an_empty_cluster(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=1)
+    # As with kubeadm, the initial cluster of m1 lists only m1, so it can bootstrap again with its old IDs.
+    add_member(driver, "m2")
+    add_member(driver, "m3")
+    driver.fill(40)
+    driver.stop("m2", "m3")
+    driver.wipe("m1")
+    driver.start("m1")
+    driver.wait_until_healthy("m1")
+    assert_planning_fails(driver)
+    driver.options = PlanOptions(method=RecoveryMethod.REBUILD, member="m2")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m2"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+@pytest.mark.every_etcd
+def test_rebuilds_from_a_stopped_survivor(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(20)
+    driver.stop("m3")
+    driver.wipe("m1", "m2")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.every_etcd
+def test_rebuilds_from_a_running_survivor_whose_files_were_deleted(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(40)
+    driver.wipe("m1", "m2")
+    delete_files(driver, "**/*", "m3")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_rebuilds_from_a_running_survivor_whose_database_was_deleted(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(40)
+    driver.wipe("m1", "m2")
+    delete_files(driver, "member/snap/*", "m3")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_rebuilds_from_a_hung_survivor_whose_files_were_deleted(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    write_keys_before_and_after_a_snapshot(driver)
+    survivor = driver.cluster.member("m3")
+    with survivor.gateway() as gateway:
+        gateway.call("/v3/maintenance/defragment", {})  # commits all applied entries to the database
+    driver.wipe("m1", "m2")
+    delete_files(driver, "**/*", "m3")
+    assert survivor.pid is not None
+    os.kill(survivor.pid, signal.SIGSTOP)
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_rebuilds_a_member_whose_newest_wal_segment_is_missing(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=1)
+    driver.fill(30)
+    driver.stop("m1")
+    # A full segment that is older than the database implies a missing newer segment. Without that segment, etcd
+    # would start, but ignore all writes until its log had reached the previous length.
+    [wal] = driver.data_dir("m1").glob("member/wal/*.wal")
+    modified_at = database_path(driver, "m1").stat().st_mtime - 60
+    os.truncate(wal, 64_000_001)  # one byte more than etcd preallocates
+    os.utime(wal, (modified_at, modified_at))
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m1"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+@pytest.mark.every_etcd
+def test_rebuilds_a_member_with_a_corrupt_wal(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=1)
+    write_keys_before_and_after_a_snapshot(driver)
+    driver.stop("m1")
+    wal = max(driver.data_dir("m1").glob("member/wal/*.wal"))
+    wal.write_bytes(wal.read_bytes().replace(b"value-15", b"corrupt!"))
+    driver.start("m1")
+    wait_until_ended(driver.cluster.member("m1"))
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m1"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+@pytest.mark.every_etcd
+def test_rebuilds_from_a_removed_member_that_has_the_only_data(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    write_keys_before_and_after_a_snapshot(driver)
+    change_member(driver.cluster, "remove", driver.cluster.member("m3"))
+    wait_until_ended(driver.cluster.member("m3"))
+    driver.wipe("m1", "m2")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m3"
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_rebuilds_after_three_of_five_members_are_wiped(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=5)
+    write_keys_before_and_after_a_snapshot(driver)
+    driver.wipe("m1", "m2", "m3")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REBUILD
+    assert_healthy(driver)
+
+
+def test_rebuilds_from_the_survivor_after_an_emptied_majority_loses_quorum(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    write_keys_before_and_after_a_snapshot(driver)
+    driver.stop("m3")
+    driver.wipe("m1", "m2")
+    driver.start("m1", "m2")
+    driver.fill(3)
+    driver.stop("m1")
+    assert "--method rebuild --member m3" in assert_planning_fails(driver)
+    driver.options = PlanOptions(method=RecoveryMethod.REBUILD, member="m3")
+
+    outcome = driver.run(driver.recommended_plan())
+
+    assert outcome.state is RecoveryState.FINISHED
+    assert driver.count_lost_keys() == 3  # only the writes to the emptied cluster
+
+
+def test_recommends_restoring_an_emptied_cluster_only_while_it_is_not_serving(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(40)
+    driver.take_snapshot()
+    driver.fill(5)
+    driver.wipe("m1", "m2", "m3")
+
+    start_without_peers(driver, "m1")
+    assert driver.recommended_plan().method is RecoveryMethod.RESTORE
+
+    driver.start("m2", "m3")
+    driver.wait_until_healthy("m1", "m2", "m3")
+    assert "bootstrapped again" in assert_planning_fails(driver)
+    driver.stop("m1", "m2", "m3")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.RESTORE
+    assert_healthy(driver)
+
+
+@pytest.mark.matrix
+def test_restores_a_snapshot_that_is_newer_than_the_survivor(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(10)
+    driver.stop("m3")
+    driver.fill(30)
+    driver.take_snapshot()
+    driver.fill(5)
+    driver.wipe("m1", "m2")
+
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.RESTORE
+    assert_healthy(driver)
+
+
+def test_member_is_not_started_until_force_new_cluster_is_removed(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3)
+    driver.fill(20)
+    driver.stop("m3")
+    driver.fill(20)
+    original_pid = driver.cluster.member("m1").pid
+    driver.change_command("m3", lambda args: [*args, "--force-new-cluster"])
+    plan = driver.recommended_plan()
+
+    with pytest.raises(HandsNeeded, match="Remove --force-new-cluster from"):
+        driver.run(plan)
+    driver.change_command("m3", lambda args: args[:-1])
+    outcome = driver.resume(plan)
+
+    assert plan.method is RecoveryMethod.REPAIR
+    assert outcome.state is RecoveryState.FINISHED
+    assert driver.count_lost_keys() == 0
+    assert driver.is_running("m3")
+    assert driver.cluster.member("m1").pid == original_pid
+
+
+@pytest.mark.matrix
+def test_nospace_is_repaired_without_losing_a_key(make_driver: MakeDriver) -> None:
+    driver = make_driver(size=3, quota_bytes=16 << 20)
+    driver.fill(20)
+    # Fill the quota with the history of one key, which compaction can free.
+    with driver.cluster.gateway() as gateway:
         while has_room(gateway, b"/registry/large", b"x" * 500_000):
             pass
 
-        assert rig.follow_advice() == RecoveryMethod.REPAIR
-        assert not rig.settled().alarms
-        assert rig.fill(1) > 0
+    plan = recover_and_check_loss(driver)
+
+    assert plan.method is RecoveryMethod.REPAIR
+    assert_healthy(driver)
+    assert driver.fill(1) > 0
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("way", ["replace", "rebuild"])
-def test_snapshot_restored_on_one_node_only(fresh_cluster: FreshCluster, tmp_path: Path, way: str) -> None:
-    """m1 serves what is old, m2 and m3 stand still with more: nothing is recommended, and each way tells its loss."""
-    with Disasters(fresh_cluster(), tmp_path) as rig:
-        tools, url = StockTools(rig.cluster.binaries), rig.cluster.member("m1").settings.peer_url
-        saved = tools.save_snapshot(bend(rig, "fill 10").cluster, tmp_path / "saved.db")
-        bend(rig, "fill 30; stop m2 m3; wipe m1")
-        alone = "--name=m1", f"--initial-cluster=m1={url}", f"--initial-advertise-peer-urls={url}"
-        tools.etcdutl("snapshot", "restore", saved, f"--data-dir={rig.data_dir('m1')}", *alone)
+@pytest.mark.parametrize(("method", "expected_loss"), [(RecoveryMethod.REPLACE, 30), (RecoveryMethod.REBUILD, 5)])
+def test_user_chooses_the_method_if_a_snapshot_was_restored_on_only_one_node(
+    make_driver: MakeDriver, method: RecoveryMethod, expected_loss: int
+) -> None:
+    driver = make_driver(size=3)
+    tools = StockTools(driver.cluster.binaries)
+    driver.fill(10)
+    snapshot = tools.save_snapshot(driver.cluster, driver.directory / "saved.db")
+    driver.fill(30)  # only m2 and m3 keep these keys
+    driver.stop("m2", "m3")
+    driver.wipe("m1")
+    url = driver.cluster.member("m1").settings.peer_url
+    flags = ["--name=m1", f"--initial-cluster=m1={url}", f"--initial-advertise-peer-urls={url}"]
+    tools.etcdutl("snapshot", "restore", snapshot, f"--data-dir={driver.data_dir('m1')}", *flags)
+    driver.start("m1")
+    driver.fill(5)  # only m1 has these keys
+    assert_planning_fails(driver)
+    driver.options = PlanOptions(method=method, member="m2")
 
-        bend(rig, f"start m1; fill 5; is_refused; ask {way} m2")
+    plan = recover_and_check_loss(driver)
 
-        assert rig.follow_advice() == f"{way} m2"
-        assert rig.lost_keys() == (30 if way == "replace" else 5)
+    assert plan.method is method
+    assert plan.chosen.target == "m2"
+    assert driver.count_lost_keys() == expected_loss

@@ -1,6 +1,7 @@
-"""The command is killed after an entry of its journal; somebody else resumes or aborts with the store alone.
+"""Kills the CLI after a journal entry, and then resumes or aborts the recovery with only the store.
 
-CI kills it once for each, `make test-all` after every entry. Over fakes: tests/scenarios/test_recovery_killed.py.
+CI uses one journal entry, and `make test-all` uses every entry. tests/scenarios/test_recovery_killed.py does the same
+with fakes.
 """
 
 from __future__ import annotations
@@ -22,104 +23,126 @@ from etcd_dr.domain.recovery.journal import RecoveryState, plan_document
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.workflows.journal.lock import read_lock
 from real.peers.local_cluster import LocalCluster
-from real.recovery_parts import DYING
+from real.recovery_parts import CRASHING_CLI
 from real.recovery_rig import RecoveryRig
-from rows import bend
 
-EVERY = pytest.param(True, id="every", marks=[pytest.mark.matrix, pytest.mark.timeout(3600)])
-
-
-class Disaster(RecoveryRig):
-    """As often as a test wants it: m1 runs without a quorum and m2 is down, both with their data; m3 has none."""
-
-    def __init__(self, cluster: LocalCluster, directory: Path) -> None:
-        super().__init__(cluster, directory)
-        bend(self, "fill 30; take_snapshot; stop m1 m2 m3")
-        self._places = {"m1": self.data_dir("m1"), "m2": self.data_dir("m2"), "store": directory / "store"}
-        for name, place in self._places.items():
-            shutil.copytree(place, directory / "kept" / name)
-
-    def strike(self) -> Plan:
-        self.end_all()
-        for member in self.cluster.members:
-            for left in (member.data_dir, *self.aside(member.name), self._places["store"]):
-                shutil.rmtree(left, ignore_errors=True)
-        for name, place in self._places.items():
-            shutil.copytree(self.directory / "kept" / name, place)
-        self.cluster.member("m1").start()
-        plan = self.restore_plan()
-        (self.directory / "plan.json").write_text(json.dumps(plan_document(plan)))
-        return plan
-
-    def is_killed(self, number: int, *words: str) -> bool:
-        """Run the command until this entry, or to its end, and be another machine then."""
-        command = [sys.executable, "-c", DYING, str(number), "recover", *words, "--yes"]
-        done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=240, check=False)
-        assert done.returncode in (0, -signal.SIGKILL), done.stderr
-        self.forget_state()
-        return done.returncode != 0
-
-    def killed_plans(self, *, every: bool, last: int = 0) -> Iterator[Plan]:
-        """Yield a plan whose run was killed: while its members start, or after each entry up to the `last` one."""
-        plan = self.strike()
-        starting = 2 * [step.kind for step in plan.steps].index("start-etcd") + 3
-        for turn, number in enumerate(range(1, entry_count(plan) + last + 1) if every else [starting]):
-            plan = self.strike() if turn else plan
-            assert self.is_killed(number, "run", "--plan", "plan.json"), number
-            yield plan
-
-    def go_on(self, verb: str, plan: Plan, *words: str) -> None:
-        done = self.cli("recover", verb, plan.recovery_id, "--take-over", *words)
-        assert done.status == 0, done.err
-        assert read_lock(self.snapshots.archive) is None
-        self.forget_state()
-
-    def abort_and_compare(self, plan: Plan) -> None:
-        """Data is back to the last bit; m1 writes to its WAL while it runs, so of that only the keys are compared."""
-        self.go_on("abort", plan, "--yes")
-        kept = self.directory / "kept"
-        assert self.progress(plan).state is RecoveryState.ABORTED
-        assert fingerprint(self.data_dir("m2")) == fingerprint(kept / "m2")
-        assert len({boltdb.hash_kv(each / "member/snap/db") for each in (self.data_dir("m1"), kept / "m1")}) == 1
-        assert not self.data_dir("m3").exists()
-        assert [name for name in ("m1", "m2", "m3") if self.is_running(name)] == ["m1"]
-        assert all("abandoned" in path.name for path in self.aside("m1"))
+once_or_after_every_entry = pytest.mark.parametrize(
+    "every_entry",
+    [
+        pytest.param(False, id="once"),
+        pytest.param(True, id="every entry", marks=[pytest.mark.matrix, pytest.mark.timeout(3600)]),
+    ],
+)
 
 
-def fingerprint(directory: Path) -> dict[Path, bytes]:
+@pytest.fixture
+def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
+    """A stopped cluster with a snapshot. `original` has copies of the directories that `reset_and_plan` resets."""
+    with RecoveryRig(fresh_cluster(), tmp_path) as driver:
+        driver.fill(30)
+        driver.take_snapshot()
+        driver.stop("m1", "m2", "m3")
+        for name, directory in surviving_directories(driver).items():
+            shutil.copytree(directory, tmp_path / "original" / name)
+        yield driver
+
+
+def surviving_directories(driver: RecoveryRig) -> dict[str, Path]:
+    return {"m1": driver.data_dir("m1"), "m2": driver.data_dir("m2"), "store": driver.directory / "store"}
+
+
+def reset_and_plan(driver: RecoveryRig) -> Plan:
+    """Recreate the failure and plan a restore. m1 runs without quorum, m2 is stopped, and m3 has lost its data."""
+    driver.end_all()
+    for member in driver.cluster.members:
+        for directory in (member.data_dir, *driver.set_aside_directories(member.name)):
+            shutil.rmtree(directory, ignore_errors=True)
+    shutil.rmtree(driver.directory / "store")
+    for name, directory in surviving_directories(driver).items():
+        shutil.copytree(driver.directory / "original" / name, directory)
+    driver.start("m1")
+    plan = driver.restore_plan()
+    (driver.directory / "plan.json").write_text(json.dumps(plan_document(plan)))
+    return plan
+
+
+def run_until_killed(driver: RecoveryRig, *args: str, after_entry: int) -> bool:
+    """Run a `recover` command and delete its local state. Return False if it finished before it could be killed."""
+    command = [sys.executable, "-c", CRASHING_CLI, str(after_entry), "recover", *args, "--yes"]
+    result = subprocess.run(command, cwd=driver.directory, capture_output=True, text=True, timeout=240, check=False)
+    assert result.returncode in (0, -signal.SIGKILL), result.stderr
+    driver.delete_local_state()
+    return result.returncode != 0
+
+
+def killed_recoveries(driver: RecoveryRig, *, every_entry: bool, include_finished: bool) -> Iterator[Plan]:
+    """Yield the plan of each killed recovery. Without `every_entry`, one recovery is killed as its members start."""
+    plan = reset_and_plan(driver)
+    start_entry = 2 * [step.kind for step in plan.steps].index("start-etcd") + 3
+    last_entry = entry_count(plan) if include_finished else entry_count(plan) - 1
+    entries = range(1, last_entry + 1) if every_entry else [start_entry]
+    for entry in entries:
+        if entry != entries[0]:
+            plan = reset_and_plan(driver)
+        assert run_until_killed(driver, "run", "--plan", "plan.json", after_entry=entry), entry
+        yield plan
+
+
+def take_over(driver: RecoveryRig, *args: str) -> None:
+    """Run a `recover` command with --take-over, and assert that it succeeds and releases the lock."""
+    result = driver.cli("recover", *args, "--take-over")
+    assert result.status == 0, result.err
+    assert read_lock(driver.snapshots.archive) is None
+    driver.delete_local_state()
+
+
+def assert_aborted_with_original_data(driver: RecoveryRig, plan: Plan) -> None:
+    original = driver.directory / "original"
+    assert driver.progress(plan).state is RecoveryState.ABORTED
+    assert file_digests(driver.data_dir("m2")) == file_digests(original / "m2")
+    # m1 is running and writes to its WAL, so only its keys can be compared.
+    assert boltdb.hash_kv(driver.data_dir("m1") / "member/snap/db") == boltdb.hash_kv(original / "m1/member/snap/db")
+    assert not driver.data_dir("m3").exists()
+    assert [name for name in ("m1", "m2", "m3") if driver.is_running(name)] == ["m1"]
+    assert all("abandoned" in path.name for path in driver.set_aside_directories("m1"))
+
+
+def file_digests(directory: Path) -> dict[Path, bytes]:
     files = (path for path in directory.rglob("*") if path.is_file())
     return {path.relative_to(directory): hashlib.sha256(path.read_bytes()).digest() for path in files}
 
 
-@pytest.fixture
-def disaster(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[Disaster]:
-    with Disaster(fresh_cluster(), tmp_path) as made:
-        yield made
+@once_or_after_every_entry
+def test_killed_recovery_is_resumed(driver: RecoveryRig, every_entry: bool) -> None:
+    for plan in killed_recoveries(driver, every_entry=every_entry, include_finished=True):
+        take_over(driver, "resume", plan.recovery_id)
+
+        driver.assert_matches_plan(plan)
+        assert driver.progress(plan).done == {step.id for step in plan.steps}
+        assert driver.count_lost_keys() == 0
+        assert len(driver.set_aside_directories("m1")) == 1
+        assert len(driver.set_aside_directories("m2")) == 1
 
 
-@pytest.mark.parametrize("every", [pytest.param(False, id="once"), EVERY])
-def test_killed_recovery_is_resumed(disaster: Disaster, every: bool) -> None:
-    for plan in disaster.killed_plans(every=every):
-        disaster.go_on("resume", plan)
+@once_or_after_every_entry
+def test_killed_recovery_is_aborted(driver: RecoveryRig, every_entry: bool) -> None:
+    # A finished recovery cannot be aborted.
+    for plan in killed_recoveries(driver, every_entry=every_entry, include_finished=False):
+        take_over(driver, "abort", plan.recovery_id, "--yes")
 
-        assert disaster.is_as_planned(plan)
-        assert disaster.progress(plan).done == {step.id for step in plan.steps}
-        assert (disaster.lost_keys(), len(disaster.aside("m1")), len(disaster.aside("m2"))) == (0, 1, 1)
-
-
-@pytest.mark.parametrize("every", [pytest.param(False, id="once"), EVERY])
-def test_killed_recovery_is_aborted(disaster: Disaster, every: bool) -> None:
-    for plan in disaster.killed_plans(every=every, last=-1):  # what is finished is not taken back
-        disaster.abort_and_compare(plan)
+        assert_aborted_with_original_data(driver, plan)
 
 
 @pytest.mark.matrix
 @pytest.mark.timeout(3600)
-def test_killed_abort_is_finished_by_the_next_one(disaster: Disaster) -> None:
-    begun = entry_count(disaster.strike()) * 3 // 4
-    for number in range(begun, 2 * begun):
-        plan = disaster.strike()
-        assert disaster.is_killed(begun, "run", "--plan", "plan.json")
-        if not disaster.is_killed(number, "abort", plan.recovery_id, "--take-over"):
+def test_killed_abort_is_finished_by_a_second_abort(driver: RecoveryRig) -> None:
+    run_entry = entry_count(reset_and_plan(driver)) * 3 // 4
+    for abort_entry in range(run_entry, 2 * run_entry):
+        plan = reset_and_plan(driver)
+        assert run_until_killed(driver, "run", "--plan", "plan.json", after_entry=run_entry)
+        if not run_until_killed(driver, "abort", plan.recovery_id, "--take-over", after_entry=abort_entry):
             break
-        disaster.abort_and_compare(plan)
+
+        take_over(driver, "abort", plan.recovery_id, "--yes")
+
+        assert_aborted_with_original_data(driver, plan)

@@ -1,4 +1,4 @@
-"""`recover run` offers to hold a StatefulSet only if it is not held already."""
+"""`recover run` offers to block pod scheduling for a StatefulSet, unless it is already blocked."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from fakes.statefulset import SetDocuments
 from real.peers.kube_apiserver import KubeApiserver
 
 
-@pytest.mark.parametrize("is_held", [True, False])
-def test_prompt_appears_only_if_the_statefulset_is_not_held(
+@pytest.mark.parametrize("is_blocked", [True, False])
+def test_prompt_appears_only_if_scheduling_is_not_already_blocked(
     fresh_kube_cluster: Callable[..., KubeApiserver],
     newer_kube_programs: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    is_held: bool,
+    is_blocked: bool,
 ) -> None:
     server = fresh_kube_cluster(newer_kube_programs)  # Kubernetes 1.20 has no scheduling gates
     namespace = server.make_namespace("shop")
     documents = SetDocuments(namespace)
-    if is_held:
+    if is_blocked:
         documents.hold()
-    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    documents.spec["volumeClaimTemplates"][0]["spec"] = claim
+    pvc_spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    documents.spec["volumeClaimTemplates"][0]["spec"] = pvc_spec
     statefulset = {"metadata": {"name": "etcd"}, "spec": documents.spec}
     AppsV1Api(server.client()).create_namespaced_stateful_set(namespace, statefulset)
     # The assessment after the prompt needs a kubelet.
@@ -38,7 +38,5 @@ def test_prompt_appears_only_if_the_statefulset_is_not_held(
     result = CommandLine(tmp_path)("recover", "run", *flags, "--state-dir", tmp_path / "state", stdin="no\n")
 
     assert result.status == 0, result.err
-    assert ("Block pod scheduling for StatefulSet" in result.err, "is already blocked" in result.err) == (
-        not is_held,
-        is_held,
-    )
+    assert ("Block pod scheduling for StatefulSet" in result.err) == (not is_blocked)
+    assert ("is already blocked" in result.err) == is_blocked

@@ -55,10 +55,11 @@ def test_emptied_cluster_that_passed_the_snapshot_revision_has_an_unknown_loss(n
 
     plan, result = nodes.recover("--roll-back")
 
-    assert (plan["chosen"]["loss"]["revisions"], result["report"]["real_loss_revisions"]) == (None, None)
+    assert plan["chosen"]["loss"]["revisions"] is None
+    assert result["report"]["real_loss_revisions"] is None
 
 
-def test_report_counts_the_writes_after_the_plan_was_made(nodes: Nodes) -> None:
+def test_report_counts_the_writes_after_the_plan_was_created(nodes: Nodes) -> None:
     # File times have a resolution of one second, and the data directory must be known to predate the snapshot.
     created_at = int(time.time())
     until(lambda: time.time() >= created_at + 1)
@@ -70,5 +71,6 @@ def test_report_counts_the_writes_after_the_plan_was_made(nodes: Nodes) -> None:
     result = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json").document
 
     report = result["report"]
-    assert (report["planned_loss"]["revisions"], report["real_loss_revisions"]) == (5, 12)
+    assert report["planned_loss"]["revisions"] == 5
+    assert report["real_loss_revisions"] == 12
     assert [copy["path"] for copy in result["unencrypted_copies"]] == [report["safety_copies"]["m1"]]

@@ -1,4 +1,4 @@
-"""Each way of recovery on real etcd with the official etcdutl: a restore, a rebuild, a replacement."""
+"""The restore, rebuild and replace methods, with real etcd members and the official etcdutl."""
 
 from __future__ import annotations
 
@@ -18,150 +18,183 @@ from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.errors import EtcdError, StepFailed
 from real.peers.local_cluster import EtcdProcess, LocalCluster
 from real.recovery_rig import RecoveryRig, expecting_another_cluster
-from rows import bend
 
 
 @pytest.fixture
-def rig(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
-    with RecoveryRig(fresh_cluster(), tmp_path) as made:
-        yield made
+def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
+    with RecoveryRig(fresh_cluster(), tmp_path) as driver:
+        yield driver
 
 
 @pytest.fixture
-def alone(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
-    with RecoveryRig(fresh_cluster(size=1), tmp_path) as made:
-        yield made
+def single_node(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
+    with RecoveryRig(fresh_cluster(size=1), tmp_path) as driver:
+        yield driver
 
 
 @pytest.mark.every_etcd
-def test_three_members_come_back_from_a_snapshot_and_can_be_lost_again(rig: RecoveryRig, tmp_path: Path) -> None:
-    """A watcher that asks for its last revision afterwards gets an error, never silence (etcd #16028)."""
-    if rig.cluster.binaries.release < (3, 4, 27):
-        pytest.skip("etcdctl before 3.4.27 cannot raise the revision: such a plan is refused beforehand")
-    saved_at, snapshot, lost_at = rig.fill(50), rig.take_snapshot(), rig.fill(5)
-    rig.wipe("m1", "m2", "m3")
-    plan = rig.advised_plan()
+def test_restore_bumps_the_revision_and_saves_a_snapshot_for_the_next_restore(
+    driver: RecoveryRig, tmp_path: Path
+) -> None:
+    """A watch that resumes from an old revision must fail instead of silently missing events (etcd #16028)."""
+    if driver.cluster.binaries.release < (3, 4, 27):
+        pytest.skip("etcdctl before 3.4.27 cannot bump the revision, so the plan would be rejected")
+    snapshot_revision = driver.fill(50)
+    snapshot = driver.take_snapshot()
+    last_revision = driver.fill(5)
+    driver.wipe("m1", "m2", "m3")
+    plan = driver.recommended_plan()
 
-    outcome = rig.run(plan)
+    outcome = driver.run(plan)
 
-    assert (plan.method, plan.chosen.target) == (RecoveryMethod.RESTORE, str(snapshot.id))
-    assert rig.is_as_planned(plan)
-    assert (rig.lost_keys(), outcome.lag) == (5, 0)
-    assert {facts["hash"] for facts in rig.facts_of(plan, "build-data")} == {outcome.report.verification["hash"]}
+    assert plan.method is RecoveryMethod.RESTORE
+    assert plan.chosen.target == str(snapshot.id)
+    driver.assert_matches_plan(plan)
+    assert driver.count_lost_keys() == 5
+    assert outcome.lag == 0
+    assert {facts["hash"] for facts in driver.step_facts(plan, "build-data")} == {outcome.report.verification["hash"]}
     assert not list((tmp_path / "state").rglob("db"))
-    assert len(rig.settled().voters) == 3
-    for start_revision in (saved_at + 1, lost_at, lost_at + 1):
-        answer = rig.watch(start_revision=start_revision)
-        assert (int(answer["compact_revision"]) > lost_at, answer["canceled"]) == (True, True)
+    assert len(driver.wait_for_healthy_assessment().voters) == 3
+    for start_revision in (snapshot_revision + 1, last_revision, last_revision + 1):
+        response = driver.watch(start_revision=start_revision)
+        assert int(response["compact_revision"]) > last_revision
+        assert response["canceled"] is True
 
-    second = bend(rig, "end_all; wipe m1 m2 m3").advised_plan()
-    assert (second.method, second.chosen.target) == (RecoveryMethod.RESTORE, outcome.report.snapshot["snapshot_id"])
-    assert second.source is not None
-    assert (second.source.revision or 0) > 1_000_000
+    driver.end_all()
+    driver.wipe("m1", "m2", "m3")
+    second_plan = driver.recommended_plan()
+    assert second_plan.method is RecoveryMethod.RESTORE
+    assert second_plan.chosen.target == outcome.report.snapshot["snapshot_id"]
+    assert second_plan.source is not None
+    assert (second_plan.source.revision or 0) > 1_000_000
 
 
 @pytest.mark.every_etcd
-def test_without_a_raised_revision_the_hash_is_the_snapshots_own(alone: RecoveryRig) -> None:
-    revision, own = alone.fill(20), alone.take_snapshot().manifest.database.hash_kv
-    alone.wipe("m1")
-    alone.options = PlanOptions(no_bump=True)
+def test_restore_without_a_revision_bump_keeps_the_snapshot_hash(single_node: RecoveryRig) -> None:
+    revision = single_node.fill(20)
+    snapshot_hash = single_node.take_snapshot().manifest.database.hash_kv
+    single_node.wipe("m1")
+    single_node.options = PlanOptions(no_bump=True)
 
-    verified = alone.run(alone.advised_plan()).report.verification
+    verified = single_node.run(single_node.recommended_plan()).report.verification
 
-    assert own is not None
-    assert (verified["hash"], verified["revision"], verified["is_as_predicted"]) == (own.hash, revision, True)
+    assert snapshot_hash is not None
+    assert verified["hash"] == snapshot_hash.hash
+    assert verified["revision"] == revision
+    assert verified["is_as_predicted"] is True
 
 
-def test_config_file_in_the_data_directory_stays_there(alone: RecoveryRig) -> None:
-    """etcd starts with it after an abort, and after a recovery that went through."""
-    config = bend(alone, "fill 20; take_snapshot").data_dir("m1") / "etcd.yaml"
-    alone.start_with_config_file("m1", config)
-    failing = expecting_another_cluster(alone.restore_plan())
+def test_config_file_in_the_data_directory_survives_an_abort_and_a_restore(single_node: RecoveryRig) -> None:
+    single_node.fill(20)
+    single_node.take_snapshot()
+    config = single_node.data_dir("m1") / "etcd.yaml"
+    single_node.start_with_config_file("m1", config)
+    failing = expecting_another_cluster(single_node.restore_plan())
 
     with pytest.raises(StepFailed, match="cluster beef was expected"):
-        alone.run(failing)
-    assert alone.abort(failing).state is RecoveryState.ABORTED
-    alone.cluster.wait_until_healthy()
-    assert alone.lost_keys() == 0
+        single_node.run(failing)
+    assert single_node.abort(failing).state is RecoveryState.ABORTED
+    single_node.cluster.wait_until_healthy()
+    assert single_node.count_lost_keys() == 0
 
-    assert alone.run(alone.restore_plan()).state is RecoveryState.FINISHED
-    assert (alone.lost_keys(), config.exists()) == (0, True)
+    assert single_node.run(single_node.restore_plan()).state is RecoveryState.FINISHED
+    assert single_node.count_lost_keys() == 0
+    assert config.exists()
 
 
-def test_running_survivor_is_rebuilt_from_with_everything_it_had_applied(rig: RecoveryRig) -> None:
-    plan = bend(rig, "fill 10; take_snapshot; fill 30; wipe m2 m3").advised_plan()
+def test_rebuild_from_a_running_survivor_keeps_all_applied_writes(driver: RecoveryRig) -> None:
+    driver.fill(10)
+    driver.take_snapshot()
+    driver.fill(30)
+    driver.wipe("m2", "m3")
+    plan = driver.recommended_plan()
 
-    report = rig.run(plan).report
+    report = driver.run(plan).report
 
-    assert (plan.method, plan.chosen.target) == (RecoveryMethod.REBUILD, "m1")
-    assert rig.is_as_planned(plan)
-    assert (rig.lost_keys(), report.real_loss_revisions) == (0, None)
-    assert rig.facts_of(plan, "fetch-survivor")[0]["equals_live_hash"] is True
-    assert len(rig.aside("m1")) == 1
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m1"
+    driver.assert_matches_plan(plan)
+    assert driver.count_lost_keys() == 0
+    assert report.real_loss_revisions is None
+    assert driver.step_facts(plan, "fetch-survivor")[0]["equals_live_hash"] is True
+    assert len(driver.set_aside_directories("m1")) == 1
     assert Path(report.safety_copies["m1"]).stat().st_size > 0
 
 
-def test_stopped_survivor_is_read_from_its_node_and_again_after_new_data_took_its_place(rig: RecoveryRig) -> None:
-    """Another machine lacks what was read. The old data gets its name back for the reading, and then the new does."""
-    seen = bend(rig, "fill 10; take_snapshot").fill(30)
-    plan, in_the_way = bend(rig, "stop m1; wipe m2 m3").advised_plan(), rig.data_dir("m3") / "member"
+def test_rebuild_resumed_on_another_machine_fetches_the_stopped_survivor_again(driver: RecoveryRig) -> None:
+    """The survivor's data has already been replaced, so the recovery temporarily moves the old data back to read it."""
+    driver.fill(10)
+    driver.take_snapshot()
+    last_revision = driver.fill(30)
+    driver.stop("m1")
+    driver.wipe("m2", "m3")
+    plan = driver.recommended_plan()
+    conflicting_file = driver.data_dir("m3") / "member"
 
-    def stand_in_the_way() -> None:
-        in_the_way.parent.mkdir(exist_ok=True)
-        in_the_way.touch()
+    def create_conflict() -> None:
+        conflicting_file.parent.mkdir(exist_ok=True)
+        conflicting_file.touch()
 
     with pytest.raises(StepFailed, match="other etcd data already exists"):
-        rig.run(plan, on_entry=when_done("set-data-aside-m3", stand_in_the_way))
-    in_the_way.unlink()
-    rig.forget_state()
-    rig.resume(plan)
+        driver.run(plan, on_entry=when_done("set-data-aside-m3", create_conflict))
+    conflicting_file.unlink()
+    driver.delete_local_state()
+    driver.resume(plan)
 
-    assert (plan.method, plan.chosen.target, plan.source and plan.source.revision) == (
-        RecoveryMethod.REBUILD,
-        "m1",
-        seen,
-    )
-    assert rig.is_as_planned(plan)
-    assert rig.lost_keys() == 0
+    assert plan.method is RecoveryMethod.REBUILD
+    assert plan.chosen.target == "m1"
+    assert plan.source is not None
+    assert plan.source.revision == last_revision
+    driver.assert_matches_plan(plan)
+    assert driver.count_lost_keys() == 0
 
 
 def applied_revision(member: EtcdProcess) -> int:
-    """Return the revision that a member has, learner or not; 0 while it does not answer."""
+    """Return the revision of a voter or a learner, or 0 if it does not respond."""
     with suppress(EtcdError), member.gateway() as gateway:
         return int(gateway.call("/v3/maintenance/status", {})["header"].get("revision", 0))
     return 0
 
 
 @pytest.mark.parametrize("has_caught_up", [False, pytest.param(True, marks=pytest.mark.matrix)])
-def test_wiped_member_is_replaced_while_the_others_serve(rig: RecoveryRig, tmp_path: Path, has_caught_up: bool) -> None:
-    """Its file still says how it found the cluster on its first day, which etcd refuses beside the members to join.
+def test_wiped_member_is_replaced_while_the_others_serve(
+    driver: RecoveryRig, tmp_path: Path, has_caught_up: bool
+) -> None:
+    """The member's configuration still has a discovery URL, which etcd rejects together with `initial-cluster`.
 
-    It ends while it joins, as it does by itself where the member that it asks does not know of it yet, and is started
-    again. One that has caught up counts as ready, also when it has ended, and must not vote before it runs again.
+    The test stops the member while it joins, and the recovery must restart it. etcd exits like this if the peer that it
+    queries does not list it yet. A learner that has caught up counts as ready even after it exits, but must not be
+    promoted until it runs again.
     """
-    revision, before, members = rig.fill(20), rig.ids(), rig.cluster.members
-    rig.start_with_config_file(
+    revision = driver.fill(20)
+    original_ids = driver.ids()
+    members = driver.cluster.members
+    driver.start_with_config_file(
         "m2", tmp_path / "m2.yaml", initial_cluster=None, discovery="http://127.0.0.1:9/v2/keys/d"
     )
-    rig.wipe("m2")
+    driver.wipe("m2")
     for name in ("m1", "m3"):
-        rig.cluster.member(name).wait_until_healthy()  # m2 may have led
-    plan = rig.advised_plan()
+        driver.cluster.member(name).wait_until_healthy()  # m2 may have been the leader
+    plan = driver.recommended_plan()
 
-    def end_it() -> None:
-        if (process := find_process(etcd_data_dir_matcher(rig.data_dir("m2")))) is not None:
+    def stop_joining_member() -> None:
+        if (process := find_process(etcd_data_dir_matcher(driver.data_dir("m2")))) is not None:
             with process:
                 while has_caught_up and process.is_running and applied_revision(members[1]) < revision:
                     time.sleep(0.02)
                 process.terminate(until=time.monotonic() + 20, check=lambda: None)
 
-    outcome = rig.run(plan, on_entry=when_done("start-etcd", end_it))
+    outcome = driver.run(plan, on_entry=when_done("start-etcd", stop_joining_member))
 
-    assert (plan.method, plan.chosen.target, outcome.state) == (RecoveryMethod.REPLACE, "m2", RecoveryState.FINISHED)
-    assert sorted(member.name for member in rig.settled().voters) == ["m1", "m2", "m3"]
-    assert rig.lost_keys() == 0
+    assert plan.method is RecoveryMethod.REPLACE
+    assert plan.chosen.target == "m2"
+    assert outcome.state is RecoveryState.FINISHED
+    assert sorted(member.name for member in driver.wait_for_healthy_assessment().voters) == ["m1", "m2", "m3"]
+    assert driver.count_lost_keys() == 0
     cluster_id, ids = expected_ids({m.name: (m.settings.peer_url,) for m in members}, members[0].settings.cluster_token)
-    assert before == {name: (format_etcd_id(cluster_id), format_etcd_id(member_id)) for name, member_id in ids.items()}
-    assert {name: now[0] for name, now in rig.ids().items() if now != before[name]} == {
+    assert original_ids == {
+        name: (format_etcd_id(cluster_id), format_etcd_id(member_id)) for name, member_id in ids.items()
+    }
+    assert {name: current[0] for name, current in driver.ids().items() if current != original_ids[name]} == {
         "m2": format_etcd_id(cluster_id)
     }

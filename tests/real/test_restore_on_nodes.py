@@ -1,34 +1,49 @@
-"""The README and the tutorials on real machines: install, lose etcd's data, and restore with one command."""
+"""The README and the tutorials on real machines: install, lose etcd's data, and restore with one command.
+
+CI runs the README's steps on a single kubeadm node. The other cases are marked `matrix`.
+"""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
-from real.kubeadm.sites import CREDENTIALS, RESTORE_ON_NODE, KubeadmSite, SystemdSite
-from real.readme_room import RESTORE
+from real.kubeadm.sites import CREDENTIALS, RESTORE_ON_NODE, KubeadmSite, Site, SystemdSite
+from real.kubeadm.user import User
+from real.readme_sandbox import RESTORE
 from real.tutorials import KUBEADM, SYSTEMD
 
-pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(1800)
 
 RESTORE_ELSEWHERE = RESTORE.replace("sudo -E ", "")
 
 
-def restoring_user(site, where):
-    """Return the user who restores, with nothing but the key, and the README's command for that machine."""
-    user = site.node_user() if where == "node" else site.workstation_user()
+def restoring_user(site: Site, *, on_node: bool) -> tuple[User, str]:
+    """Return a user on a node or a workstation who has only the key, and the README's command for that machine."""
+    user = site.node_user() if on_node else site.workstation_user()
     site.take_key(user)
-    return user, (RESTORE if where == "node" else RESTORE_ELSEWHERE).rstrip()
+    return user, (RESTORE if on_node else RESTORE_ELSEWHERE).rstrip()
 
 
-@pytest.mark.parametrize("where", ["node", "workstation"])
-@pytest.mark.parametrize("size", [1, 3])
-def test_kubeadm_cluster_is_restored_with_one_command(make_site, stock_program, size, where):
+@pytest.mark.parametrize(
+    ("size", "on_node"),
+    [
+        pytest.param(1, True, id="1-node"),
+        pytest.param(3, True, id="3-node", marks=pytest.mark.matrix),
+        pytest.param(1, False, id="1-workstation", marks=pytest.mark.matrix),
+        pytest.param(3, False, id="3-workstation", marks=pytest.mark.matrix),
+    ],
+)
+def test_kubeadm_cluster_is_restored_with_one_command(
+    make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path], size: int, on_node: bool
+) -> None:
     site = make_site(KubeadmSite, size)
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
     site.install_by_the_readme(stock_program("helm"))
-    user, restore = restoring_user(site, where)
+    user, restore = restoring_user(site, on_node=on_node)
     dry_run = user.run_in_terminal(f"{restore} --dry-run")
     assert dry_run.status == 0, dry_run.output
     site.destroy_etcd_data()
@@ -42,7 +57,8 @@ def test_kubeadm_cluster_is_restored_with_one_command(make_site, stock_program, 
     site.cluster.wait_until_it_works()
 
 
-def test_kubeadm_tutorial(make_site, stock_program):
+@pytest.mark.matrix
+def test_kubeadm_tutorial(make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]) -> None:
     site = make_site(KubeadmSite, 3)
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
     root = site.follow_kubeadm_tutorial(stock_program("helm"))
@@ -54,7 +70,8 @@ def test_kubeadm_tutorial(make_site, stock_program):
     assert site.cluster.ask("configmap", "kept")["data"] == {"word": "before"}
 
 
-def test_systemd_tutorial_with_real_systemd(make_site):
+@pytest.mark.matrix
+def test_systemd_tutorial_with_real_systemd(make_site: Callable[..., KubeadmSite]) -> None:
     """test_readme.py runs the same tutorial with a fake systemctl, which does not apply the unit's sandbox."""
     site = make_site(KubeadmSite, 1)
     site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
@@ -68,7 +85,10 @@ def test_systemd_tutorial_with_real_systemd(make_site):
     root.succeed("systemctl is-active etcd-dr")
 
 
-def test_commands_on_a_kubeadm_node_need_no_flags(make_site, stock_program):
+@pytest.mark.matrix
+def test_commands_on_a_kubeadm_node_need_no_flags(
+    make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]
+) -> None:
     site = make_site(KubeadmSite, 1)
     site.install_by_the_readme(stock_program("helm"))
     user = site.node_user()
@@ -94,7 +114,7 @@ def test_commands_on_a_kubeadm_node_need_no_flags(make_site, stock_program):
 
 
 @pytest.fixture
-def systemd_site(make_site):
+def systemd_site(make_site: Callable[..., SystemdSite]) -> SystemdSite:
     """Three members under systemd, and a snapshot that contains the key /kept."""
     site = make_site(SystemdSite, 3)
     site.etcdctl("put /kept before")
@@ -102,23 +122,26 @@ def systemd_site(make_site):
     return site
 
 
-def value_on_each_member(site, key):
+def value_on_each_member(site: SystemdSite, key: str) -> list[str]:
     return [site.etcdctl(f"get {key} --print-value-only", on=index).stdout.strip() for index in range(3)]
 
 
-@pytest.mark.parametrize("where", ["node", "workstation"])
-def test_systemd_cluster_is_restored_with_one_command(systemd_site, where):
-    user, restore = restoring_user(systemd_site, where)
+@pytest.mark.parametrize("on_node", [pytest.param(True, id="node"), pytest.param(False, id="workstation")])
+@pytest.mark.matrix
+def test_systemd_cluster_is_restored_with_one_command(systemd_site: SystemdSite, on_node: bool) -> None:
+    user, restore = restoring_user(systemd_site, on_node=on_node)
     systemd_site.destroy_etcd_data()
 
     result = user.run_in_terminal(restore)
 
-    assert (result.status, result.prompts) == (0, ["addresses", "plan"]), result.output
+    assert result.status == 0, result.output
+    assert result.prompts == ["addresses", "plan"], result.output
     assert value_on_each_member(systemd_site, "/kept") == ["before"] * 3
 
 
-def test_restore_needs_only_ssh_access(systemd_site):
-    user, restore = restoring_user(systemd_site, "workstation")
+@pytest.mark.matrix
+def test_restore_needs_only_ssh_access(systemd_site: SystemdSite) -> None:
+    user, restore = restoring_user(systemd_site, on_node=False)
     for machine in systemd_site.machines:
         rule = f"INPUT -s {user.machine.address} -p tcp ! --dport 22 -j DROP"
         machine.run("iptables", "-A", *rule.split())
@@ -133,54 +156,62 @@ def test_restore_needs_only_ssh_access(systemd_site):
     assert user.run("grep -rl 'PRIVATE KEY' /tmp .local").stdout == ""
 
 
-def test_restore_does_not_start_if_it_could_not_verify_the_members(systemd_site):
-    user, restore = restoring_user(systemd_site, "workstation")
+@pytest.mark.matrix
+def test_restore_does_not_start_if_it_could_not_verify_the_members(systemd_site: SystemdSite) -> None:
+    user, restore = restoring_user(systemd_site, on_node=False)
     for machine in systemd_site.machines:
         machine.run("iptables", "-A", "INPUT", "-s", user.machine.address, "-p", "tcp", "--dport", "2379", "-j", "DROP")
         machine.run("sh", "-c", "echo AllowTcpForwarding no > /etc/ssh/sshd_config.d/no.conf; systemctl restart ssh")
 
     result = user.run_in_terminal(f"{restore} --roll-back")
 
-    assert (result.status, result.prompts) == (69, ["addresses"]), result.output
+    assert result.status == 69, result.output
+    assert result.prompts == ["addresses"], result.output
     assert "either directly or through ssh port forwarding" in " ".join(result.output.split())
 
 
-def test_restore_does_not_start_while_an_inaccessible_member_is_running(systemd_site):
-    user, restore = restoring_user(systemd_site, "workstation")
+@pytest.mark.matrix
+def test_restore_does_not_start_while_an_inaccessible_member_is_running(systemd_site: SystemdSite) -> None:
+    user, restore = restoring_user(systemd_site, on_node=False)
     systemd_site.machines[0].run("systemctl", "stop", "ssh")
 
     result = user.run_in_terminal(f"{restore} --roll-back")
 
-    assert (result.status, result.prompts) == (69, ["addresses"]), result.output
+    assert result.status == 69, result.output
+    assert result.prompts == ["addresses"], result.output
     assert "cannot stop etcd on nodes that are not accessible (etcd1: " in result.output
 
 
-def test_surviving_member_is_offered_before_the_snapshot(systemd_site):
-    user, restore = restoring_user(systemd_site, "node")
+@pytest.mark.matrix
+def test_surviving_member_is_offered_before_the_snapshot(systemd_site: SystemdSite) -> None:
+    user, restore = restoring_user(systemd_site, on_node=True)
     systemd_site.etcdctl("put /kept after-the-snapshot")
     assert value_on_each_member(systemd_site, "/kept") == ["after-the-snapshot"] * 3
     systemd_site.destroy_etcd_data(*systemd_site.machines[:2])
 
     result = user.run_in_terminal(restore)
 
-    assert (result.status, result.prompts) == (0, ["method", "plan"]), result.output
+    assert result.status == 0, result.output
+    assert result.prompts == ["method", "plan"], result.output
     assert value_on_each_member(systemd_site, "/kept") == ["after-the-snapshot"] * 3
 
 
-def test_failed_restore_is_resumed_from_another_machine(systemd_site):
-    on_node, _ = restoring_user(systemd_site, "node")
-    elsewhere = systemd_site.workstation_user()
-    elsewhere.copy_in(on_node.home / "etcd-dr.key")
+@pytest.mark.matrix
+def test_failed_restore_is_resumed_from_another_machine(systemd_site: SystemdSite) -> None:
+    node_user, _ = restoring_user(systemd_site, on_node=True)
+    workstation_user = systemd_site.workstation_user()
+    workstation_user.copy_in(node_user.home / "etcd-dr.key")
     systemd_site.destroy_etcd_data()
     broken = systemd_site.machines[2]
     broken.run("mount", "--bind", "-o", "ro", "/var/lib", "/var/lib")
-    failed = on_node.run_in_terminal(f"{CREDENTIALS}\n{RESTORE_ON_NODE}")
+    failed = node_user.run_in_terminal(f"{CREDENTIALS}\n{RESTORE_ON_NODE}")
     assert failed.status == 74, failed.output
     broken.run("umount", "/var/lib")
     systemd_site.machines[0].run("systemctl", "start", "ssh")
 
     resume = RESTORE_ELSEWHERE.replace("etcd-dr restore", "etcd-dr recover resume --take-over")
-    result = elsewhere.run_in_terminal(resume)
+    result = workstation_user.run_in_terminal(resume)
 
-    assert (result.status, result.prompts) == (0, ["addresses"]), result.output
+    assert result.status == 0, result.output
+    assert result.prompts == ["addresses"], result.output
     assert value_on_each_member(systemd_site, "/kept") == ["before"] * 3

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -13,9 +13,11 @@ import pytest
 from real.kubeadm.machines import Network
 from real.kubeadm.pods import EtcdSet, node_for_pods
 from real.kubeadm.store import WeedBeside
+from real.peers.local_cluster import EtcdBinaries
 from real.tutorials import Tutorial
 from real.workstation import IMAGE, Workstation
 from tools.image_archive import build_from_checkout
+from tools.kubeadm import KubeadmAssets
 
 pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
 
@@ -35,7 +37,7 @@ TUTORIAL = Tutorial(
 
 
 @pytest.fixture
-def statefulset(kubeadm_kit, kube_etcd, tmp_path) -> Iterator[EtcdSet]:
+def statefulset(kubeadm_kit: KubeadmAssets, kube_etcd: EtcdBinaries, tmp_path: Path) -> Iterator[EtcdSet]:
     """The StatefulSet apisix/etcd. It has its own node, because other tests install a release with the same name."""
     with (
         tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True) as directory,
@@ -47,7 +49,13 @@ def statefulset(kubeadm_kit, kube_etcd, tmp_path) -> Iterator[EtcdSet]:
 
 
 @pytest.fixture
-def workstation(statefulset, kubeadm_kit, kube_etcd, stock_program, tmp_path) -> Iterator[Workstation]:
+def workstation(
+    statefulset: EtcdSet,
+    kubeadm_kit: KubeadmAssets,
+    kube_etcd: EtcdBinaries,
+    stock_program: Callable[[str], Path],
+    tmp_path: Path,
+) -> Iterator[Workstation]:
     """A workstation that meets the tutorial's prerequisites."""
     cluster = statefulset.cluster
     cluster.import_image("cp1", build_from_checkout(tmp_path / "image.tar", name=IMAGE, environ=os.environ))
@@ -69,7 +77,9 @@ def pod_identities(statefulset: EtcdSet) -> list[tuple[str, int]]:
     return [(pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in pods]
 
 
-def test_tutorial_ends_with_a_restorable_snapshot_and_does_not_disturb_etcd(statefulset, workstation):
+def test_tutorial_ends_with_a_restorable_snapshot_and_does_not_disturb_etcd(
+    statefulset: EtcdSet, workstation: Workstation
+) -> None:
     pods_before = pod_identities(statefulset)
 
     TUTORIAL.follow(workstation.run, before={})

@@ -9,11 +9,16 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 import yaml
 
 from real.chart_rig import PROJECT, Rendered, manifests
+from real.peers.local_cluster import EtcdBinaries
+from real.peers.s3_server import S3Server
+from real.peers.talos.double import TalosDouble
 from real.peers.talos.roles import ADMIN
 from real.peers.weed import DOCUMENTED
 from real.tutorials import Tutorial
@@ -50,7 +55,9 @@ CREDENTIALS = {"AWS_ACCESS_KEY_ID": DOCUMENTED.access_key, "AWS_SECRET_ACCESS_KE
 
 
 @pytest.fixture
-def workstation(etcd_binaries, fresh_s3, stock_program, tmp_path):
+def workstation(
+    etcd_binaries: EtcdBinaries, fresh_s3: Callable[..., S3Server], stock_program: Callable[[str], Path], tmp_path: Path
+) -> Workstation:
     workstation = Workstation(tmp_path / "home", etcd=etcd_binaries, store=fresh_s3())
     workstation.add_program("helm", f'exec {stock_program("helm")} "$@"')
     return workstation
@@ -75,7 +82,9 @@ def render_chart(workstation: Workstation, addresses: list[str]) -> Rendered:
     return rendered
 
 
-def test_tutorial_ends_with_a_restorable_snapshot_that_has_the_machine_configurations(shared_talos, workstation):
+def test_tutorial_ends_with_a_restorable_snapshot_that_has_the_machine_configurations(
+    shared_talos: TalosDouble, workstation: Workstation
+) -> None:
     shutil.copy(shared_talos.talosconfig(roles=(ADMIN,)), workstation.home / "talosconfig")
 
     def run(script):
@@ -91,7 +100,9 @@ def test_tutorial_ends_with_a_restorable_snapshot_that_has_the_machine_configura
     assert len(list(workstation.home.glob("companions/*/system/state/config.yaml"))) == 3
 
 
-def test_rendered_configuration_saves_a_snapshot_with_the_role_that_the_chart_requests(shared_talos, workstation):
+def test_rendered_configuration_saves_a_snapshot_with_the_role_that_the_chart_requests(
+    shared_talos: TalosDouble, workstation: Workstation
+) -> None:
     rendered = render_chart(workstation, shared_talos.addresses)
     [account] = [account for account in rendered["ServiceAccount"] if account["apiVersion"].startswith("talos.dev/")]
     # Provide the two Secrets that the pod would mount.
@@ -106,7 +117,7 @@ def test_rendered_configuration_saves_a_snapshot_with_the_role_that_the_chart_re
     assert result["snapshot"]["level"] == "intact"
 
 
-def test_chart_uses_the_names_in_the_blocks_that_need_real_talos(workstation):
+def test_chart_uses_the_names_in_the_blocks_that_need_real_talos(workstation: Workstation) -> None:
     rendered = render_chart(workstation, list(EXAMPLE_ADDRESSES))
 
     [account] = [account for account in rendered["ServiceAccount"] if account["apiVersion"].startswith("talos.dev/")]
@@ -127,7 +138,7 @@ def test_chart_uses_the_names_in_the_blocks_that_need_real_talos(workstation):
         ("write patch from 1.14", "kubernetes-access-from-1.14.yaml"),
     ],
 )
-def test_machine_configuration_patch_equals_the_published_manifest(block, file_name, tmp_path):
+def test_machine_configuration_patch_equals_the_published_manifest(block, file_name, tmp_path: Path) -> None:
     subprocess.run(["sh", "-euc", TUTORIAL.commands[block]], cwd=tmp_path, check=True)
 
     written = yaml.safe_load((tmp_path / "api-access.yaml").read_text())

@@ -1,12 +1,13 @@
-"""Real control planes for tests: machines with systemd, kubeadm's own cluster on them, and this project's chart in it.
+"""Real control planes for tests: machines that run systemd, a kubeadm cluster on them, and the etcd-dr chart.
 
-machines.py    a switch, the nodes and a workstation, all in namespaces of this test run
-cluster.py     `kubeadm init`, `join`, `reset`, and whether Kubernetes works
+machines.py    the network, the nodes and the test host, all in Linux namespaces
+cluster.py     `kubeadm init`, `kubeadm join`, kubectl and readiness checks
 store.py       an S3 server outside the cluster
-protected.py   the chart in the cluster, and the command on the workstation
+emulators.py   Azure and Cloud Storage emulators outside the cluster
+protected.py   a cluster with the chart installed, and the CLI on the test host
 sites.py       kubeadm and systemd clusters that are protected as the README describes
 user.py        a person who runs the README's commands on a machine
-pods.py        etcd as a StatefulSet on one node (pods.yaml), and a client that writes
-disasters.py   what happens to control planes
-fixtures.py    all of it for tests, or the reason why this computer cannot have it
+pods.py        etcd as a StatefulSet on one node (pods.yaml), and a client that writes to it
+disasters.py   fault injection for control-plane nodes
+fixtures.py    pytest fixtures, which skip the test if this computer cannot run nodes
 """

@@ -1,12 +1,12 @@
-"""A cluster as kubeadm makes it, with its etcd on the control-plane nodes, and whether Kubernetes works.
+"""A kubeadm cluster with stacked etcd.
 
     cluster.init("cp1")
     cluster.join("cp2")
     cluster.kubectl("get", "nodes")
     cluster.wait_until_it_works()
 
-Each node reaches the API under one name, which is its own address in its /etc/hosts. So there is no load balancer, and
-a node that is down takes nobody with it.
+Each node's /etc/hosts resolves the API server's name to the node's own address. The cluster therefore needs no load
+balancer, and a failed node does not affect API access on the other nodes.
 """
 
 from __future__ import annotations
@@ -28,16 +28,20 @@ from tools.kubeadm import KubeadmAssets
 from tools.node_disk import COREDNS_TAG, PAUSE_IMAGE, REGISTRY
 
 API_NAME = "api.rig.invalid"
-_API = "kubeadm.k8s.io/v1beta4"
+_KUBEADM_API_VERSION = "kubeadm.k8s.io/v1beta4"
 _SOCKET = "unix:///run/containerd/containerd.sock"
-_PATIENCE = {"controlPlaneComponentHealthCheck": "12m", "kubernetesAPICall": "5m", "discovery": "10m"}
-# What it looks for belongs to the computer, not to the machine.
-_NOT_LOOKED_AT = "SystemVerification,Swap,NumCPU,Mem,FileContent--proc-sys-net-bridge-bridge-nf-call-iptables"
-_EVERYWHERE = [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}]
+_TIMEOUTS = {"controlPlaneComponentHealthCheck": "12m", "kubernetesAPICall": "5m", "discovery": "10m"}
+# These checks inspect the host computer instead of the test machine.
+_IGNORED_PREFLIGHT_ERRORS = (
+    "SystemVerification,Swap,NumCPU,Mem,FileContent--proc-sys-net-bridge-bridge-nf-call-iptables"
+)
+_CONTROL_PLANE_TOLERATIONS = [
+    {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}
+]
 
 
 class KubeadmCluster:
-    """Machines `cp1`, `cp2` ... with one cluster on them."""
+    """One cluster on the machines `cp1`, `cp2` and so on."""
 
     def __init__(self, network: Network, *, kit: KubeadmAssets, etcd: EtcdBinaries) -> None:
         self.network = network
@@ -52,30 +56,30 @@ class KubeadmCluster:
         )
 
     def machine(self, name: str) -> Machine:
-        """Return a machine that is on; a new one has what kubeadm needs, and no cluster."""
+        """Return the machine with this name. If it does not exist, create and boot it without joining the cluster."""
         if name not in self.machines:
-            made = Machine(self.network, name, number=int(name.removeprefix("cp")), kit=self._kit)
-            self._write_pod_network(made)
-            made.boot()
-            self.machines[name] = made
+            machine = Machine(self.network, name, number=int(name.removeprefix("cp")), kit=self._kit)
+            self._write_pod_network(machine)
+            machine.boot()
+            self.machines[name] = machine
             self.import_image(name, self._etcd_image)
         return self.machines[name]
 
     def import_image(self, name: str, image: Path) -> None:
-        """Give a machine an image, as if it had been pulled."""
-        with image.open("rb") as opened:
-            self.machine(name).run("ctr", "-n", "k8s.io", "images", "import", "--digests=false", "-", said=opened)
+        """Import an image archive into a machine's containerd."""
+        with image.open("rb") as archive:
+            self.machine(name).run("ctr", "-n", "k8s.io", "images", "import", "--digests=false", "-", said=archive)
 
     def init(self, name: str) -> None:
-        """Begin a cluster on this machine."""
+        """Run `kubeadm init` on this machine."""
         machine = self.machine(name)
-        initial = {
+        init_config = {
             "kind": "InitConfiguration",
             "localAPIEndpoint": {"advertiseAddress": machine.address},
             "nodeRegistration": {"name": name, "criSocket": _SOCKET},
             "bootstrapTokens": [{"token": self._token}],
             "certificateKey": self._certificate_key,
-            "timeouts": _PATIENCE,
+            "timeouts": _TIMEOUTS,
         }
         cluster = {
             "kind": "ClusterConfiguration",
@@ -92,15 +96,15 @@ class KubeadmCluster:
             "cgroupDriver": "cgroupfs",
             "failSwapOn": False,
         }
-        self._find_api(machine, at=machine)
+        self._point_api_name(machine, at=machine)
         self._kubeadm(
-            machine, "init", initial, cluster, kubelet, options=["--upload-certs", "--skip-phases=addon/kube-proxy"]
+            machine, "init", init_config, cluster, kubelet, options=["--upload-certs", "--skip-phases=addon/kube-proxy"]
         )
 
     def join(self, name: str, *, through: str = "cp1") -> None:
-        """Let a machine join as one more control-plane node."""
+        """Join a machine to the cluster as a control-plane node."""
         machine = self.machine(name)
-        joining = {
+        join_config = {
             "kind": "JoinConfiguration",
             "discovery": {
                 "bootstrapToken": {
@@ -114,57 +118,57 @@ class KubeadmCluster:
                 "certificateKey": self._certificate_key,
                 "localAPIEndpoint": {"advertiseAddress": machine.address},
             },
-            "timeouts": _PATIENCE,
+            "timeouts": _TIMEOUTS,
         }
-        self._find_api(machine, at=self.machines[through])
-        self._kubeadm(machine, "join", joining)
-        self._find_api(machine, at=machine)
+        self._point_api_name(machine, at=self.machines[through])
+        self._kubeadm(machine, "join", join_config)
+        self._point_api_name(machine, at=machine)
 
     def cut_power(self) -> None:
-        """Pull the plugs of all machines."""
+        """Power off all machines without a shutdown."""
         for machine in self.machines.values():
             machine.power_off()
 
     def boot(self) -> None:
-        """Switch on whatever is off."""
+        """Boot the machines that are powered off."""
         for machine in self.machines.values():
             machine.boot()
 
     def replace(self, name: str) -> None:
-        """Put a new machine with an empty disk in the place of one that is gone; it has no part in the cluster yet."""
+        """Replace a machine with a new machine that has not joined the cluster."""
         self.machines.pop(name).power_off()
         self.machine(name)
 
     def forget_node(self, name: str) -> None:
-        """Delete a Node, without which kubeadm lets another one join under its name."""
-        other = next(each for each in self.machines if each != name)
+        """Delete a Node object, so that kubeadm allows another machine to join with the same name."""
+        other = next(candidate for candidate in self.machines if candidate != name)
         self.kubectl("delete", "node", name, node=other)
 
     def kubeconfig(self, name: str = "cp1") -> Path:
-        """Return the administrator's, for the API server of one node, to be used beside the cluster."""
+        """Return an admin kubeconfig that connects from the test host to this node's API server."""
         machine = self.machines[name]
-        theirs = (machine.disk / "etc/kubernetes/admin.conf").read_text()
+        admin_config = (machine.disk / "etc/kubernetes/admin.conf").read_text()
         path = self.network.directory / f"{name}.kubeconfig"
-        path.write_text(theirs.replace(API_NAME, machine.address))
+        path.write_text(admin_config.replace(API_NAME, machine.address))
         return path
 
-    def kubectl(self, *words: str | Path, node: str = "cp1", said: str | None = None, seconds: float = 120) -> str:
-        """Run kubectl beside the cluster, and return what it printed."""
+    def kubectl(self, *args: str | Path, node: str = "cp1", said: str | None = None, seconds: float = 120) -> str:
+        """Run kubectl on the test host, and return its standard output."""
         program = self._kit.programs / "kubectl"
-        return self.network.run(program, f"--kubeconfig={self.kubeconfig(node)}", *words, said=said, seconds=seconds)
+        return self.network.run(program, f"--kubeconfig={self.kubeconfig(node)}", *args, said=said, seconds=seconds)
 
-    def ask(self, *words: str, node: str = "cp1") -> dict[str, Any]:
-        """Return what `kubectl get` says, as JSON; empty while there is no answer."""
+    def ask(self, *args: str, node: str = "cp1") -> dict[str, Any]:
+        """Return the parsed output of `kubectl get`, or an empty dictionary if the command fails."""
         try:
-            found: dict[str, Any] = json.loads(
-                self.kubectl("get", *words, "-o", "json", "--request-timeout=10s", node=node)
+            resource: dict[str, Any] = json.loads(
+                self.kubectl("get", *args, "-o", "json", "--request-timeout=10s", node=node)
             )
         except CommandFailed:
             return {}
-        return found
+        return resource
 
     def wait_for_api(self, node: str, *, seconds: float = 300) -> None:
-        """Return once the API server of a node is ready, whatever it serves."""
+        """Wait until a node's API server is ready. The cluster may be empty."""
 
         def is_ready() -> bool:
             try:
@@ -176,14 +180,14 @@ class KubeadmCluster:
         wait_for(f"{node}: an API server that is ready", is_ready, seconds=seconds, every=1)
 
     def wait_until_it_works(self, *, seconds: float = 300) -> None:
-        """Return once a pod that did not exist before runs on each node that is on, asked of that node's API server."""
+        """Create a pod on each running node through that node's API server, and wait until all of the pods run."""
         name = f"new-{secrets.token_hex(4)}"
         nodes = [machine.name for machine in self.machines.values() if machine.is_on]
 
         def is_created(node: str) -> bool:
             spec = {
                 "nodeSelector": {"kubernetes.io/hostname": node},
-                "tolerations": _EVERYWHERE,
+                "tolerations": _CONTROL_PLANE_TOLERATIONS,
                 "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
             }
             pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": f"{name}-{node}"}, "spec": spec}
@@ -193,16 +197,16 @@ class KubeadmCluster:
                 return False
             return True
 
-        def runs(node: str) -> bool:
+        def is_running(node: str) -> bool:
             return bool(self.ask("pod", f"{name}-{node}", node=node).get("status", {}).get("phase") == "Running")
 
         for node in nodes:
-            wait_for(f"{node}: an API server that takes a pod", partial(is_created, node), seconds=seconds, every=1)
+            wait_for(f"{node}: an API server that accepts a pod", partial(is_created, node), seconds=seconds, every=1)
         for node in nodes:
-            wait_for(f"{node}: a new pod that runs", partial(runs, node), seconds=seconds, every=1)
+            wait_for(f"{node}: a new pod that runs", partial(is_running, node), seconds=seconds, every=1)
 
     def make_secret(self, name: str, values: Mapping[str, bytes], *, namespace: str = "kube-system") -> None:
-        """Create a Secret, or change it."""
+        """Create or update a Secret."""
         data = {key: base64.b64encode(value).decode() for key, value in values.items()}
         metadata = {"name": name, "namespace": namespace}
         document = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
@@ -211,14 +215,14 @@ class KubeadmCluster:
     def _kubeadm(
         self, machine: Machine, verb: str, *documents: dict[str, Any], options: list[str] | None = None
     ) -> None:
-        whole = [{"apiVersion": _API, **document} for document in documents]
-        (machine.disk / "etc/kubeadm.yaml").write_text(yaml.safe_dump_all(whole))
-        ignored = f"--ignore-preflight-errors={_NOT_LOOKED_AT}"
+        versioned_documents = [{"apiVersion": _KUBEADM_API_VERSION, **document} for document in documents]
+        (machine.disk / "etc/kubeadm.yaml").write_text(yaml.safe_dump_all(versioned_documents))
+        ignored = f"--ignore-preflight-errors={_IGNORED_PREFLIGHT_ERRORS}"
         machine.run("kubeadm", verb, "--config=/etc/kubeadm.yaml", ignored, *(options or []), seconds=900)
         machine.run("systemctl", "start", "kube-proxy")
 
     @staticmethod
-    def _find_api(machine: Machine, *, at: Machine) -> None:
+    def _point_api_name(machine: Machine, *, at: Machine) -> None:
         hosts = machine.disk / "etc/hosts"
         others = [line for line in hosts.read_text().splitlines() if API_NAME not in line]
         hosts.write_text("\n".join([*others, f"{at.address} {API_NAME}", ""]))

@@ -1,4 +1,4 @@
-"""What happens to control planes: lost disks, expired certificates, full disks."""
+"""Fault injection for control-plane nodes: lost disks, expired certificates and full disks."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from real.kubeadm.machines import Machine
 
 _PKI = "etc/kubernetes/pki"
-# etcd's data move to a small disk of its own, which something else then fills.
-_FULL = """\
+# Move etcd's data to a small file system, and fill that file system with an unrelated file.
+_FILL_DISK_SCRIPT = """\
 set -eu
 mv /etc/kubernetes/manifests/etcd.yaml /root/
 until [ -z "$(crictl ps -q --name '^etcd$')" ]; do sleep 0.5; done
@@ -29,20 +29,20 @@ mv /root/etcd.yaml /etc/kubernetes/manifests/
 
 
 def lose_data(*machines: Machine) -> None:
-    """Delete what these machines, which are off, have of etcd's data, as if they had new disks."""
+    """Delete etcd's data on machines that are powered off, as if their disks had been replaced."""
     for machine in machines:
         assert not machine.is_on, f"{machine.name} is on"
         shutil.rmtree(machine.disk / "var/lib/etcd/member")
 
 
 def delete_data_of_running(machine: Machine) -> None:
-    """Delete the files that a running etcd goes on to use."""
+    """Delete etcd's files while the process still has them open."""
     machine.run("sh", "-c", "rm -rf /var/lib/etcd/*")
 
 
 def fill_disk(machine: Machine) -> None:
-    """Leave etcd no room to write; `free_disk` makes some again."""
-    machine.run("sh", "-c", _FULL)
+    """Use up all disk space in etcd's data directory. `free_disk` reverts this."""
+    machine.run("sh", "-c", _FILL_DISK_SCRIPT)
 
 
 def free_disk(machine: Machine) -> None:
@@ -57,26 +57,27 @@ def end_container(machine: Machine, name: str) -> None:
 
 @contextlib.contextmanager
 def expired_certificate(machine: Machine, name: str, *, authority: str) -> Iterator[None]:
-    """Have a certificate of kubeadm's, such as `apiserver-etcd-client`, that ended yesterday; then the good one again."""
+    """Temporarily replace a kubeadm certificate, such as `apiserver-etcd-client`, with an expired copy."""
     path = machine.disk / _PKI / f"{name}.crt"
-    good = path.read_bytes()
+    original_pem = path.read_bytes()
     issuer = machine.disk / _PKI / authority
     key = serialization.load_pem_private_key(issuer.with_suffix(".key").read_bytes(), None)
     assert isinstance(key, RSAPrivateKey)
-    now, old = datetime.now(UTC), x509.load_pem_x509_certificate(good)
-    new = (
+    now = datetime.now(UTC)
+    original = x509.load_pem_x509_certificate(original_pem)
+    builder = (
         x509.CertificateBuilder()
-        .subject_name(old.subject)
-        .issuer_name(old.issuer)
-        .public_key(old.public_key())
+        .subject_name(original.subject)
+        .issuer_name(original.issuer)
+        .public_key(original.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(days=366))
         .not_valid_after(now - timedelta(days=1))
     )
-    for extension in old.extensions:
-        new = new.add_extension(extension.value, critical=extension.critical)
-    path.write_bytes(new.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    for extension in original.extensions:
+        builder = builder.add_extension(extension.value, critical=extension.critical)
+    path.write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
     try:
         yield
     finally:
-        path.write_bytes(good)
+        path.write_bytes(original_pem)

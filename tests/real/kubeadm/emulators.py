@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from fakes.loopback import Http, listening
-from real.kubeadm.machines import BESIDE, Network
+from real.kubeadm.machines import TEST_HOST_ADDRESS, Network
 from real.peers.azurite import Azurite
 from real.peers.gcs_server import GcsServer, issue_token
 
@@ -19,10 +19,13 @@ class _InClusterNetwork:
 
     @property
     def endpoint(self) -> str:
-        return super().endpoint.replace("127.0.0.1", BESIDE)
+        return super().endpoint.replace("127.0.0.1", TEST_HOST_ADDRESS)
 
     def command_line(self) -> list[str | Path]:
-        return [*self.network.enter, *(str(word).replace("127.0.0.1", BESIDE) for word in super().command_line())]
+        return [
+            *self.network.enter,
+            *(str(arg).replace("127.0.0.1", TEST_HOST_ADDRESS) for arg in super().command_line()),
+        ]
 
     def is_ready(self) -> bool:
         return self.network.call(super().is_ready)

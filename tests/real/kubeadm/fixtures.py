@@ -1,4 +1,4 @@
-"""Real kubeadm nodes as pytest fixtures; a machine that cannot have them skips, and says what is missing."""
+"""Fixtures for real kubeadm nodes. If this computer cannot run nodes, tests are skipped with the reason."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from real.kubeadm import pods
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Network
 from real.kubeadm.protected import ProtectedCluster
+from real.kubeadm.sites import KubeadmSite, Site, SystemdSite
 from real.kubeadm.store import WeedBeside
 from real.peers.local_cluster import EtcdBinaries
 from tools import kubeadm
@@ -32,11 +33,11 @@ def why_not() -> str:
 
 @pytest.fixture(scope="session")
 def kubeadm_kit() -> kubeadm.KubeadmAssets:
-    """What nodes are made of."""
-    obstacle = why_not()
+    """The Kubernetes programs and the node image."""
+    reason = why_not()
     kit = kubeadm.find(os.environ)
-    if obstacle or kit is None:
-        pytest.skip(obstacle)
+    if reason or kit is None:
+        pytest.skip(reason)
     return kit
 
 
@@ -61,24 +62,31 @@ def _cluster(network: Network, kit: kubeadm.KubeadmAssets, etcd: EtcdBinaries, *
 def kubeadm_cluster(
     kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries
 ) -> Iterator[Callable[[int], KubeadmCluster]]:
-    """Make a cluster of this test's own: `cluster = kubeadm_cluster(3)`; half a minute for each node."""
+    """Return a function that creates a cluster with this number of nodes. Each node takes about 30 seconds."""
     with _network() as network:
         yield lambda size: _cluster(network, kubeadm_kit, kube_etcd, size=size)
 
 
 @pytest.fixture(scope="session")
-def release_archive(kubeadm_kit, kube_etcd, tmp_path_factory):
+def release_archive(
+    kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries, tmp_path_factory: pytest.TempPathFactory
+) -> Path:
     """The archive that users install, built from this checkout."""
     programs = [path for path in (kube_etcd.etcd, kube_etcd.etcdctl, kube_etcd.etcdutl) if path is not None]
     return build_archive_from_checkout(tmp_path_factory.mktemp("release"), environ=os.environ, etcd=programs)
 
 
 @pytest.fixture
-def make_site(kubeadm_kit, kube_etcd, release_archive, stock_program):
+def make_site(
+    kubeadm_kit: kubeadm.KubeadmAssets,
+    kube_etcd: EtcdBinaries,
+    release_archive: Path,
+    stock_program: Callable[[str], Path],
+) -> Iterator[Callable[..., Site]]:
     """Create one KubeadmSite or SystemdSite with this number of nodes."""
     with _network() as network, WeedBeside(network.directory / "store", network) as store:
 
-        def create(site_type, size):
+        def create(site_type: type[KubeadmSite | SystemdSite], size: int) -> Site:
             site = site_type(network, store, kit=kubeadm_kit, archive=release_archive, zstd=stock_program("zstd"))
             site.create(size, kube_etcd)
             return site
@@ -90,7 +98,7 @@ def make_site(kubeadm_kit, kube_etcd, release_archive, stock_program):
 def protected(
     size: int, *, kit: kubeadm.KubeadmAssets, etcd: EtcdBinaries, helm: Path, cron: str = "* * * * *"
 ) -> Iterator[ProtectedCluster]:
-    """Lend a cluster with the chart installed, and an S3 server beside it."""
+    """Yield a cluster that has the chart installed and uses an external S3 server."""
     with _network() as network, WeedBeside(network.directory / "store", network) as store:
         cluster = ProtectedCluster(_cluster(network, kit, etcd, size=size), store, helm=helm, etcd=etcd)
         cluster.install(cron=cron)
@@ -108,20 +116,20 @@ def _protected(
 def protected_cluster(
     _protected: Callable[..., contextlib.AbstractContextManager[ProtectedCluster]],
 ) -> Iterator[Callable[..., ProtectedCluster]]:
-    """Make a cluster with the chart installed and an S3 server beside it: `protected = protected_cluster(1, cron="@yearly")`."""
+    """Return a function that creates a cluster with the chart installed: `protected_cluster(1, cron="@yearly")`."""
     with contextlib.ExitStack() as stack:
         yield lambda size, **settings: stack.enter_context(_protected(size, **settings))
 
 
-class _Standing:
-    """A cluster of three that goes from test to test while each leaves it whole."""
+class _ReusableCluster:
+    """A three-node cluster that is recreated only if the previous test did not leave it healthy."""
 
     def __init__(self, make: Callable[[int], contextlib.AbstractContextManager[ProtectedCluster]]) -> None:
         self.stack = contextlib.ExitStack()
         self._make = make
         self._cluster: ProtectedCluster | None = None
 
-    def lend(self) -> ProtectedCluster:
+    def acquire(self) -> ProtectedCluster:
         if self._cluster is None or not self._cluster.is_whole:
             self.stack.close()
             self._cluster = self.stack.enter_context(self._make(3))
@@ -130,23 +138,26 @@ class _Standing:
 
 
 @pytest.fixture(scope="module")
-def _standing(
+def _reusable_cluster(
     _protected: Callable[[int], contextlib.AbstractContextManager[ProtectedCluster]],
-) -> Iterator[_Standing]:
-    standing = _Standing(_protected)
-    with standing.stack:
-        yield standing
+) -> Iterator[_ReusableCluster]:
+    reusable = _ReusableCluster(_protected)
+    with reusable.stack:
+        yield reusable
 
 
 @pytest.fixture
-def standing_cluster(_standing: _Standing) -> ProtectedCluster:
-    """Three protected nodes that the tests of a file share: a test ends with `wait_until_whole`, or the next has new ones."""
-    return _standing.lend()
+def three_nodes(_reusable_cluster: _ReusableCluster) -> ProtectedCluster:
+    """Three nodes with the chart installed.
+
+    If a test ends with `wait_until_healthy`, the next test in the same file reuses the nodes.
+    """
+    return _reusable_cluster.acquire()
 
 
 @pytest.fixture(scope="session")
 def pods_node(kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries) -> Iterator[KubeadmCluster]:
-    """One node for all tests of etcd in pods; each has a namespace of its own."""
+    """One node that all tests of etcd in pods share. Each test uses a separate namespace."""
     with _network() as network:
         yield pods.node_for_pods(network, kit=kubeadm_kit, etcd=kube_etcd)
 
@@ -155,6 +166,6 @@ def pods_node(kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries) -> It
 def pods_set(
     pods_node: KubeadmCluster, kube_etcd: EtcdBinaries, tmp_path: Path
 ) -> Iterator[Callable[..., pods.EtcdSet]]:
-    """Make a StatefulSet of etcd that serves, and a client that writes to it: `etcd = pods_set(reclaim="Delete")`."""
+    """Return a function that starts an etcd StatefulSet and a writing client: `pods_set(reclaim="Delete")`."""
     with contextlib.ExitStack() as stack:
         yield lambda **settings: stack.enter_context(pods.EtcdSet(pods_node, tmp_path, etcd=kube_etcd, **settings))

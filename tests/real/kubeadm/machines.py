@@ -1,17 +1,17 @@
-"""Machines of this test run: a switch between them, their disks, and one machine beside them.
+"""Test machines in Linux namespaces, and the network that connects them.
 
     with Network(directory) as network:
         machine = Machine(network, "cp1", number=1, kit=kit)
         machine.boot()
         machine.run("systemctl", "start", "kubelet")
-        machine.power_off()      # the plug is pulled
-        machine.disk             # what it left, to be looked at and changed; `boot` goes on from there
+        machine.power_off()      # simulates a power failure
+        machine.disk             # the root directory, which a test can read or change before the next boot
 
-- A machine is systemd in namespaces of its own (boot.sh). It has an address on a network that ends at the switch:
-  nothing leaves it, and several test runs have the same addresses side by side.
-- This process is the machine beside them, 10.0.0.100: `Network.run` starts programs there.
-- Everything is a child of this process, and ends with it whatever ends it; no namespace has a name that could stay.
-- Control groups are directories and do stay after a kill: the next run removes them.
+- A machine is a systemd process in its own namespaces (boot.sh).
+- The network is isolated, so concurrent test runs can use the same addresses.
+- The "test host" is the network namespace of the bridge, at 10.0.0.100. `Network.run` starts programs there.
+- All processes exit with the test process, even if it is killed. The namespaces are anonymous, so they cannot leak.
+- A killed test run does leave its cgroups. The next run removes them.
 """
 
 from __future__ import annotations
@@ -32,121 +32,123 @@ import psutil
 from etcd_dr.adapters.programs import log_tail, start_child
 from tools.kubeadm import KubeadmAssets
 
-BESIDE = "10.0.0.100"
+TEST_HOST_ADDRESS = "10.0.0.100"
 _BOOT = Path(__file__).with_name("boot.sh")
-_GROUPS = Path("/sys/fs/cgroup")
-_GROUP_PREFIX = "etcd-dr-test-"
-_MOST_MACHINES = 5
+_CGROUP_ROOT = Path("/sys/fs/cgroup")
+_CGROUP_PREFIX = "etcd-dr-test-"
+_MAX_MACHINES = 5
 _CLONE_NEWNET = 0x40000000  # sched.h
 _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-_SWITCH = f"""\
+_CREATE_BRIDGE_SCRIPT = f"""\
 ip link set lo up
 ip link add br0 type bridge
-ip address add {BESIDE}/24 dev br0
+ip address add {TEST_HOST_ADDRESS}/24 dev br0
 ip link set br0 up
-for number in $(seq {_MOST_MACHINES}); do ip route add 10.244.$number.0/24 via 10.0.0.$number; done
+for number in $(seq {_MAX_MACHINES}); do ip route add 10.244.$number.0/24 via 10.0.0.$number; done
 """
-# $1 the group, $2... what boot.sh wants. A new group of cpuset may use nothing until it is told.
-_START = """\
+# $1 is the cgroup, followed by boot.sh and its arguments. A new cpuset has no CPUs or memory nodes until they are set.
+_START_SCRIPT = """\
 set -eu
 group=$1
 shift
-for place in /sys/fs/cgroup/*/; do
-  mkdir -p "$place$group"
-  for below in "$place${group%/*}" "$place$group"; do
+for hierarchy in /sys/fs/cgroup/*/; do
+  mkdir -p "$hierarchy$group"
+  for directory in "$hierarchy${group%/*}" "$hierarchy$group"; do
     for file in cpuset.cpus cpuset.mems; do
-      [ ! -e "$below/$file" ] || cat "${below%/*}/$file" > "$below/$file"
+      [ ! -e "$directory/$file" ] || cat "${directory%/*}/$file" > "$directory/$file"
     done
   done
-  echo $$ > "$place$group/cgroup.procs"
+  echo $$ > "$hierarchy$group/cgroup.procs"
 done
 exec unshare --mount --net --pid --fork --uts --ipc --cgroup --kill-child sh "$@"
 """
-# $1 the machine's number; in its network.
-_PLUGGED = f"""\
+# Runs in the machine's network namespace. $1 is the machine's number.
+_CONFIGURE_NETWORK_SCRIPT = f"""\
 set -eu
 echo 1 > /proc/sys/net/ipv4/ip_forward
 ip link set lo up
 ip address add 10.0.0.$1/24 dev eth0
-echo 1 > /proc/sys/net/ipv4/conf/eth0/arp_notify  # or others go on looking for the machine that had this address before
+echo 1 > /proc/sys/net/ipv4/conf/eth0/arp_notify  # peers may have cached the MAC address of a previous machine
 ip link set eth0 up
-for other in $(seq {_MOST_MACHINES}); do
+for other in $(seq {_MAX_MACHINES}); do
   [ $other = $1 ] || ip route add 10.244.$other.0/24 via 10.0.0.$other
 done
-ip route add default via {BESIDE}
+ip route add default via {TEST_HOST_ADDRESS}
 """
 
-Answer = TypeVar("Answer")
+T = TypeVar("T")
 
 
 class CommandFailed(Exception):
-    """A program on a machine ended with a failure; the text has what it said."""
+    """A program exited with a nonzero status. The message contains its output."""
 
 
 class Network:
-    """The switch, and the machine beside the others. `directory` takes everything that this run leaves on the disk."""
+    """The bridge and the test host. All files of the machines are stored in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.group = f"{_GROUP_PREFIX}{os.getpid()}-{secrets.token_hex(3)}"
+        self.group = f"{_CGROUP_PREFIX}{os.getpid()}-{secrets.token_hex(3)}"
         self.identity = directory / "ssh_key"
-        self._holder: subprocess.Popen[bytes] | None = None
+        self._namespace_process: subprocess.Popen[bytes] | None = None
         self._machines: list[Machine] = []
 
     def __enter__(self) -> Self:
-        _remove_groups_of_the_dead()
+        _remove_stale_cgroups()
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.identity], check=True)
-        self._holder = start_child(["unshare", "--net", "sleep", "infinity"], log=self.directory / "network.log")
-        own = Path("/proc/self/ns/net").stat().st_ino
-        wait_for("a network of its own", lambda: Path(self.namespace).stat().st_ino != own, seconds=60)
-        self.run("sh", "-euc", _SWITCH)
+        self._namespace_process = start_child(
+            ["unshare", "--net", "sleep", "infinity"], log=self.directory / "network.log"
+        )
+        original = Path("/proc/self/ns/net").stat().st_ino
+        wait_for("the network namespace", lambda: Path(self.namespace).stat().st_ino != original, seconds=60)
+        self.run("sh", "-euc", _CREATE_BRIDGE_SCRIPT)
         return self
 
     def __exit__(self, *_: object) -> None:
         for machine in self._machines:
             machine.power_off()
-        if self._holder is not None:
-            self._holder.kill()
-            self._holder.wait()
-        _remove_groups(self.group)
+        if self._namespace_process is not None:
+            self._namespace_process.kill()
+            self._namespace_process.wait()
+        _remove_cgroups(self.group)
 
     @property
     def namespace(self) -> str:
-        assert self._holder is not None, "the network is not there yet"
-        return f"/proc/{self._holder.pid}/ns/net"
+        assert self._namespace_process is not None, "the network has not been started"
+        return f"/proc/{self._namespace_process.pid}/ns/net"
 
     @property
     def enter(self) -> list[str]:
-        """The words before a command that is to run on the machine beside the others."""
+        """The prefix that runs a command on the test host."""
         return ["nsenter", f"--net={self.namespace}"]
 
-    def run(self, *words: str | Path, said: str | None = None, seconds: float = 600) -> str:
-        """Run a program of this computer on the machine beside the others; otherwise as `finished`."""
-        return finished([*self.enter, *words], said=said, seconds=seconds)
+    def run(self, *args: str | Path, said: str | None = None, seconds: float = 600) -> str:
+        """Run a program on the test host, and return its standard output. Raises CommandFailed."""
+        return run_checked([*self.enter, *args], said=said, seconds=seconds)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Put this thread, and those that it starts, on the machine beside the others."""
-        with Path("/proc/thread-self/ns/net").open() as own, Path(self.namespace).open() as beside:
-            _set_network(beside.fileno())
+        """Temporarily move this thread to the test host's network namespace. New threads inherit the namespace."""
+        with Path("/proc/thread-self/ns/net").open() as original, Path(self.namespace).open() as test_host:
+            _set_network(test_host.fileno())
             try:
                 yield
             finally:
-                _set_network(own.fileno())
+                _set_network(original.fileno())
 
-    def call(self, function: Callable[[], Answer]) -> Answer:
-        """Call a function that opens connections from the machine beside the others."""
+    def call(self, function: Callable[[], T]) -> T:
+        """Call a function in the test host's network namespace."""
         with self.entered():
             return function()
 
     def attach(self, machine: Machine) -> None:
-        """Remember a machine that must not outlive the network."""
+        """Register a machine, so that it is powered off when the network is closed."""
         self._machines.append(machine)
 
 
 class Machine:
-    """One machine; made switched off, with a new disk."""
+    """A test machine. It is initially powered off, and has a new disk."""
 
     def __init__(self, network: Network, name: str, *, number: int, kit: KubeadmAssets) -> None:
         self.name = name
@@ -156,92 +158,94 @@ class Machine:
         self.console = network.directory / f"{name}.console"
         self._network = network
         self._kit = kit
-        self._starter: subprocess.Popen[bytes] | None = None
+        self._launcher: subprocess.Popen[bytes] | None = None
         self._init: psutil.Process | None = None
         network.attach(self)
-        self._lay_disk()
+        self._create_disk()
 
     @property
     def is_on(self) -> bool:
         return self._init is not None and self._init.is_running()
 
     def boot(self) -> None:
-        """Switch it on and return once systemd has started what it wants; no-op while it is on."""
+        """Power on the machine if it is off, and wait until systemd has finished booting."""
         if self.is_on:
             return
-        words = (self._group, _BOOT, self.name, self.disk, self._kit.node / "usr")
-        self._starter = start_child(["sh", "-c", _START, "sh", *words], log=self.console)
-        self._init = self._first_process(self._starter)
-        self._plug_in(self._init.pid)
+        args = (self._cgroup, _BOOT, self.name, self.disk, self._kit.node / "usr")
+        self._launcher = start_child(["sh", "-c", _START_SCRIPT, "sh", *args], log=self.console)
+        self._init = self._find_init(self._launcher)
+        self._connect_network(self._init.pid)
         self.wait_for(
-            "its boot",
+            "boot",
             lambda: self.attempt("systemctl", "is-system-running").stdout.strip() in ("running", "degraded"),
             seconds=300,
         )
 
     def power_off(self) -> None:
-        """Pull the plug: every process is gone, and the disk is as they left it. No-op while it is off."""
-        if self._starter is None:
+        """Kill all processes of the machine, as in a power failure. The disk is kept."""
+        if self._launcher is None:
             return
         if self._init is not None:
             with contextlib.suppress(psutil.NoSuchProcess):
-                self._init.kill()  # the kernel ends all others of its namespace before it is gone
+                self._init.kill()  # the kernel kills all other processes in the PID namespace before init exits
         else:
-            self._starter.kill()
-        self._starter.wait()
-        self._starter = self._init = None
-        with contextlib.suppress(CommandFailed):  # it goes with the machine's network, sooner or later
+            self._launcher.kill()
+        self._launcher.wait()
+        self._launcher = self._init = None
+        with contextlib.suppress(CommandFailed):  # the kernel may already have deleted it with the namespace
             self._network.run("ip", "link", "delete", self.name)
-        _remove_groups(self._group)
+        _remove_cgroups(self._cgroup)
 
-    def run(self, *words: str | Path, said: str | IO[bytes] | None = None, seconds: float = 600) -> str:
-        """Run a program on the machine as root, and return what it printed; raise CommandFailed if it fails."""
-        return finished([*self.enter(), *words], said=said, seconds=seconds)
+    def run(self, *args: str | Path, said: str | IO[bytes] | None = None, seconds: float = 600) -> str:
+        """Run a program on the machine as root, and return its standard output. Raises CommandFailed."""
+        return run_checked([*self.enter(), *args], said=said, seconds=seconds)
 
-    def attempt(self, *words: str | Path, seconds: float = 60) -> subprocess.CompletedProcess[str]:
-        """Run a program on the machine as root, whatever comes of it."""
-        return subprocess.run([*self.enter(), *words], capture_output=True, text=True, check=False, timeout=seconds)
+    def attempt(self, *args: str | Path, seconds: float = 60) -> subprocess.CompletedProcess[str]:
+        """Run a program on the machine as root, without checking its exit status."""
+        return subprocess.run([*self.enter(), *args], capture_output=True, text=True, check=False, timeout=seconds)
 
-    def wait_for(self, what: str, is_so: Callable[[], bool], *, seconds: float) -> None:
-        """Return once `is_so`; raise when the deadline passes, with the end of what the machine said."""
+    def wait_for(self, description: str, condition: Callable[[], bool], *, seconds: float) -> None:
+        """Wait until the condition is true. A TimeoutError includes the last lines of the machine's console."""
         try:
-            wait_for(f"{self.name}: {what}", is_so, seconds=seconds)
+            wait_for(f"{self.name}: {description}", condition, seconds=seconds)
         except TimeoutError as error:
             raise TimeoutError(f"{error}\n{log_tail(self.console)}") from None
 
     @property
-    def _group(self) -> str:
+    def _cgroup(self) -> str:
         return f"{self._network.group}/{self.name}"
 
     def enter(self) -> list[str]:
-        """Return the words before a command that runs it on this machine as root."""
+        """Return the prefix that runs a command on this machine as root."""
         assert self._init is not None, f"{self.name} is off"
-        alone = ["env", "-i", _PATH, "HOME=/root", "TERM=dumb", "LANG=C.UTF-8"]
-        return ["nsenter", f"--target={self._init.pid}", "--all", *alone]
+        clean_environment = ["env", "-i", _PATH, "HOME=/root", "TERM=dumb", "LANG=C.UTF-8"]
+        return ["nsenter", f"--target={self._init.pid}", "--all", *clean_environment]
 
-    def _first_process(self, starter: subprocess.Popen[bytes]) -> psutil.Process:
-        found: list[psutil.Process] = []
+    def _find_init(self, launcher: subprocess.Popen[bytes]) -> psutil.Process:
+        children: list[psutil.Process] = []
 
-        def is_there() -> bool:
-            if starter.poll() is not None:
-                raise CommandFailed(f"{self.name} does not boot\n{log_tail(self.console)}")
-            # Before it becomes unshare(1), the shell has children as well.
-            if psutil.Process(starter.pid).name() == "unshare":
-                found.extend(psutil.Process(starter.pid).children())
-            return bool(found)
+        def has_started() -> bool:
+            if launcher.poll() is not None:
+                raise CommandFailed(f"{self.name} failed to boot\n{log_tail(self.console)}")
+            # The shell also has children before it executes unshare(1).
+            if psutil.Process(launcher.pid).name() == "unshare":
+                children.extend(psutil.Process(launcher.pid).children())
+            return bool(children)
 
-        self.wait_for("its first process", is_there, seconds=60)
-        return found[0]
+        self.wait_for("the init process", has_started, seconds=60)
+        return children[0]
 
-    def _plug_in(self, pid: int) -> None:
+    def _connect_network(self, pid: int) -> None:
         self._network.run(*("ip", "link", "add", self.name, "type", "veth", "peer", "name", "eth0", "netns", str(pid)))
         self._network.run("ip", "link", "set", self.name, "master", "br0", "up")
-        finished(["nsenter", f"--target={pid}", "--net", "sh", "-c", _PLUGGED, "sh", str(self.number)])
+        run_checked(
+            ["nsenter", f"--target={pid}", "--net", "sh", "-c", _CONFIGURE_NETWORK_SCRIPT, "sh", str(self.number)]
+        )
 
-    def _lay_disk(self) -> None:
+    def _create_disk(self) -> None:
         shutil.rmtree(self.disk, ignore_errors=True)
-        finished(["cp", "-a", self._kit.node / "disk", self.disk])
-        lay_containerd(self._kit.node / "containerd", self.disk / "var/lib/containerd")
+        run_checked(["cp", "-a", self._kit.node / "disk", self.disk])
+        _copy_containerd_state(self._kit.node / "containerd", self.disk / "var/lib/containerd")
         (self.disk / "etc/hostname").write_text(f"{self.name}\n")
         (self.disk / "etc/hosts").write_text(f"127.0.0.1 localhost\n{self.address} {self.name}\n")
         (self.disk / "etc/machine-id").write_text(f"{secrets.token_hex(16)}\n")
@@ -253,23 +257,23 @@ class Machine:
                 os.chown(path, home.stat().st_uid, home.stat().st_gid)
 
 
-def lay_containerd(source: Path, target: Path) -> None:
-    """Copy containerd's state; what is large in it is linked, because containerd writes a file once and then only reads it."""
+def _copy_containerd_state(source: Path, target: Path) -> None:
+    """Copy containerd's state. Only its databases are ever modified, so the other files are hard-linked."""
     shutil.rmtree(target, ignore_errors=True)
     if subprocess.run(["cp", "-al", source, target], capture_output=True, check=False).returncode != 0:
-        shutil.rmtree(target, ignore_errors=True)  # on another file system
-        finished(["cp", "-a", source, target])
+        shutil.rmtree(target, ignore_errors=True)  # hard links fail across file systems
+        run_checked(["cp", "-a", source, target])
     for database in ("io.containerd.metadata.v1.bolt/meta.db", "io.containerd.snapshotter.v1.overlayfs/metadata.db"):
         (target / database).unlink()
         shutil.copy2(source / database, target / database)
 
 
-def finished(command: Sequence[str | Path], *, said: str | IO[bytes] | None = None, seconds: float = 600) -> str:
-    """Run a program to its end and return what it printed; raise CommandFailed with all it said if it fails.
+def run_checked(command: Sequence[str | Path], *, said: str | IO[bytes] | None = None, seconds: float = 600) -> str:
+    """Run a program with a string or an open file as its input, and return its standard output.
 
-    `said` is its standard input: a text, or an open file.
+    Raises CommandFailed.
     """
-    done = subprocess.run(
+    result = subprocess.run(
         command,
         input=said.encode() if isinstance(said, str) else None,
         stdin=None if isinstance(said, str) else said or subprocess.DEVNULL,
@@ -277,18 +281,18 @@ def finished(command: Sequence[str | Path], *, said: str | IO[bytes] | None = No
         check=False,
         timeout=seconds,
     )
-    if done.returncode != 0:
-        told = (done.stdout + done.stderr).decode(errors="replace")
-        raise CommandFailed(f"{' '.join(map(str, command))}: exit status {done.returncode}\n{told}")
-    return done.stdout.decode(errors="replace")
+    if result.returncode != 0:
+        output = (result.stdout + result.stderr).decode(errors="replace")
+        raise CommandFailed(f"{' '.join(map(str, command))}: exit status {result.returncode}\n{output}")
+    return result.stdout.decode(errors="replace")
 
 
-def wait_for(what: str, is_so: Callable[[], bool], *, seconds: float, every: float = 0.2) -> None:
-    """Return once `is_so`; raise TimeoutError when the deadline passes before. `every`: seconds between two looks."""
-    ends = time.monotonic() + seconds
-    while not is_so():
-        if time.monotonic() >= ends:
-            raise TimeoutError(f"{what}: not within {seconds:g} s")
+def wait_for(description: str, condition: Callable[[], bool], *, seconds: float, every: float = 0.2) -> None:
+    """Poll until the condition is true. Raises TimeoutError."""
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() >= deadline:
+            raise TimeoutError(f"timed out after {seconds:g} s waiting for {description}")
         time.sleep(every)
 
 
@@ -297,21 +301,21 @@ def _set_network(descriptor: int) -> None:
         raise OSError(ctypes.get_errno(), "setns")
 
 
-def _remove_groups(group: str) -> None:
-    """Remove control groups whose processes are gone, which the kernel may notice a moment later."""
+def _remove_cgroups(group: str) -> None:
+    """Remove cgroups. The kernel can report a cgroup as busy for a short time after its processes have exited."""
 
-    def are_gone() -> bool:
-        for place in _GROUPS.glob(f"*/{group}"):
-            for directory, _, _ in os.walk(place, topdown=False):
+    def try_remove() -> bool:
+        for cgroup in _CGROUP_ROOT.glob(f"*/{group}"):
+            for directory, _, _ in os.walk(cgroup, topdown=False):
                 with contextlib.suppress(OSError):
-                    os.rmdir(directory)  # noqa: PTH106 - os.walk gives names
-        return not any(_GROUPS.glob(f"*/{group}"))
+                    os.rmdir(directory)  # noqa: PTH106 - os.walk yields strings
+        return not any(_CGROUP_ROOT.glob(f"*/{group}"))
 
     with contextlib.suppress(TimeoutError):
-        wait_for(f"the end of {group}", are_gone, seconds=10)
+        wait_for(f"the removal of cgroup {group}", try_remove, seconds=10)
 
 
-def _remove_groups_of_the_dead() -> None:
-    for group in {path.name for path in _GROUPS.glob(f"*/{_GROUP_PREFIX}*")}:
-        if not psutil.pid_exists(int(group.removeprefix(_GROUP_PREFIX).partition("-")[0])):
-            _remove_groups(group)
+def _remove_stale_cgroups() -> None:
+    for group in {path.name for path in _CGROUP_ROOT.glob(f"*/{_CGROUP_PREFIX}*")}:
+        if not psutil.pid_exists(int(group.removeprefix(_CGROUP_PREFIX).partition("-")[0])):
+            _remove_cgroups(group)

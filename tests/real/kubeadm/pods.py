@@ -1,11 +1,12 @@
-"""etcd as a StatefulSet on one kubeadm node, a client that writes to it, and the laptop from which it is recovered.
+"""etcd as a StatefulSet on one kubeadm node, a client that writes to it, and the CLI on the test host.
 
-    etcd = pods_set(reclaim="Delete")      # the fixture; it serves, and the client writes
-    etcd.lose("etcd-1")
+    etcd = pods_set(reclaim="Delete")      # the fixture returns after the client's first writes
+    etcd.delete_pvcs("etcd-1")
     etcd.run("recover", "assess")          # without cluster DNS, and with only the roles that the manual lists
     assert etcd.client.missing(etcd.client.acknowledged) == []
 
-The set is laid out as in etcd's "Run etcd clusters as a Kubernetes StatefulSet", in a namespace that enforces `restricted`.
+The manifests follow etcd's guide "Run etcd clusters as a Kubernetes StatefulSet". The namespace enforces the
+`restricted` Pod Security Standard.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ import yaml
 
 from cloud_environment import NO_CLOUD_ACCESS
 from real.kubeadm.cluster import KubeadmCluster
-from real.kubeadm.machines import Network, finished, wait_for
+from real.kubeadm.machines import Network, run_checked, wait_for
 from real.kubeadm.store import WeedBeside
 from real.peers.local_cluster import EtcdBinaries, encoded
 from real.peers.s3_server import ADMIN
@@ -40,31 +41,33 @@ from tools.container_image import pack_programs
 from tools.kubeadm import KubeadmAssets
 from tools.node_disk import REGISTRY
 
-KEEPER_IMAGE = f"{REGISTRY}/shell:1"
+UTILITY_IMAGE = f"{REGISTRY}/shell:1"
 PREFIX = "shop"
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "pod-support.md"
 _TOOLS = (
-    "sh cat chgrp chmod chown cmp cp cut date dd df dirname basename du env expr find flock grep gzip head id ln ls mkdir "
-    "mktemp mv od readlink rm rmdir sed awk seq sha256sum sleep sort stat sync tail tar tee timeout touch tr uniq wc xargs"
-)
-# A computer whose disk is 85 % full is no reason to run no pod.
-_KUBELET = "evictionHard: {nodefs.available: 1%, imagefs.available: 1%}\nimageGCHighThresholdPercent: 100\n"
+    "sh", "cat", "chgrp", "chmod", "chown", "cmp", "cp", "cut", "date", "dd", "df", "dirname", "basename", "du", "env",
+    "expr", "find", "flock", "grep", "gzip", "head", "id", "ln", "ls", "mkdir", "mktemp", "mv", "od", "readlink", "rm",
+    "rmdir", "sed", "awk", "seq", "sha256sum", "sleep", "sort", "stat", "sync", "tail", "tar", "tee", "timeout",
+    "touch", "tr", "uniq", "wc", "xargs",
+)  # fmt: skip
+# By default, the kubelet evicts pods if the host's disk is 85% full.
+_KUBELET_SETTINGS = "evictionHard: {nodefs.available: 1%, imagefs.available: 1%}\nimageGCHighThresholdPercent: 100\n"
 _MANIFESTS = Path(__file__).with_name("pods.yaml")
 
 
 def node_for_pods(network: Network, *, kit: KubeadmAssets, etcd: EtcdBinaries) -> KubeadmCluster:
-    """Return a cluster of one node that runs ordinary pods, and has an image with a shell."""
+    """Return a one-node cluster that schedules ordinary pods and has an image with a shell."""
     cluster = KubeadmCluster(network, kit=kit, etcd=etcd)
     cluster.init("cp1")
     node = cluster.machines["cp1"]
     with (node.disk / "var/lib/kubelet/config.yaml").open("a") as file:
-        file.write(_KUBELET)
+        file.write(_KUBELET_SETTINGS)
     node.run("systemctl", "restart", "kubelet")
-    tools = [Path(path) for tool in _TOOLS.split() if (path := shutil.which(tool))]
-    cluster.import_image("cp1", pack_programs(network.directory / "shell.tar", name=KEEPER_IMAGE, programs=tools))
+    tools = [Path(path) for tool in _TOOLS if (path := shutil.which(tool))]
+    cluster.import_image("cp1", pack_programs(network.directory / "shell.tar", name=UTILITY_IMAGE, programs=tools))
     cluster.wait_for_api("cp1")
     cluster.kubectl("taint", "node", "cp1", "node-role.kubernetes.io/control-plane-")
-    network.run("ip", "route", "replace", "10.96.0.0/12", "via", node.address)  # for the client: Services
+    network.run("ip", "route", "replace", "10.96.0.0/12", "via", node.address)  # lets the client reach Services
     return cluster
 
 
@@ -81,24 +84,26 @@ def pause_dns(cluster: KubeadmCluster) -> Iterator[None]:
 
 
 class Client:
-    """Puts a new key twice a second through the set's Service, and remembers which were acknowledged."""
+    """Writes a new key twice per second through the Service, and records the acknowledged keys."""
 
     def __init__(self, network: Network) -> None:
         self.acknowledged: list[str] = []
-        self.pauses = False
-        self._network, self._stops = network, threading.Event()
+        self.is_paused = False
+        self._network = network
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._write, name="client", daemon=True)
 
     def connect(self, address: str, tls: Path) -> None:
         context = ssl.create_default_context(cafile=tls / "ca.crt")
         context.load_cert_chain(tls / "client.crt", tls / "client.key")
         context.check_hostname = False
-        self._address, self._context = address, context
+        self._address = address
+        self._context = context
         if not self._thread.is_alive():
             self._thread.start()
 
     def close(self) -> None:
-        self._stops.set()
+        self._stopped.set()
 
     def put(self) -> None:
         key = f"/orders/{secrets.token_hex(8)}"
@@ -107,19 +112,19 @@ class Client:
             self.acknowledged.append(key)
 
     def wait_for_writes(self, count: int = 3) -> None:
-        wanted = len(self.acknowledged) + count
-        wait_for("a client that writes", lambda: len(self.acknowledged) >= wanted, seconds=600)
+        target = len(self.acknowledged) + count
+        wait_for(f"{count} acknowledged writes", lambda: len(self.acknowledged) >= target, seconds=600)
 
     def missing(self, keys: Iterable[str]) -> list[str]:
-        """Return those of these keys that etcd does not have, with their values."""
-        wanted = list(keys)
-        found = self._call("range", seconds=60, key=encoded(b"/orders/"), range_end=encoded(b"/orders0")).get("kvs", ())
-        there = {base64.b64decode(each["key"]).decode() for each in found if each["key"] == each["value"]}
-        return [key for key in wanted if key not in there]
+        """Return the keys that are missing from etcd or have the wrong value."""
+        expected = list(keys)  # copied first, because the client may still append to the list
+        response = self._call("range", seconds=60, key=encoded(b"/orders/"), range_end=encoded(b"/orders0"))
+        stored = {base64.b64decode(kv["key"]).decode() for kv in response.get("kvs", ()) if kv["key"] == kv["value"]}
+        return [key for key in expected if key not in stored]
 
     def _write(self) -> None:
-        while not self._stops.wait(0.5):
-            if not self.pauses:
+        while not self._stopped.wait(0.5):
+            if not self.is_paused:
                 self.put()
 
     def _call(self, method: str, *, seconds: float = 5, **body: str) -> Any:
@@ -127,14 +132,17 @@ class Client:
         with contextlib.closing(connection):
             self._network.call(connection.connect)
             connection.request("POST", f"/v3/kv/{method}", json.dumps(body))
-            answer = connection.getresponse()
-            if answer.status != 200:
-                raise http.client.HTTPException(answer.read())
-            return json.load(answer)
+            response = connection.getresponse()
+            if response.status != 200:
+                raise http.client.HTTPException(response.read())
+            return json.load(response)
 
 
 class EtcdSet:
-    """The set `etcd` in a namespace of its own. `directory` is the laptop's: configuration, kubeconfig, store and state."""
+    """The StatefulSet `etcd` in its own namespace.
+
+    `directory` contains the CLI's configuration, kubeconfig, store and state.
+    """
 
     def __init__(
         self,
@@ -149,44 +157,50 @@ class EtcdSet:
         when_scaled: str = "Retain",
         namespace: str | None = None,
     ) -> None:
-        self.cluster, self.directory, self.client = cluster, directory, Client(cluster.network)
+        self.cluster = cluster
+        self.directory = directory
+        self.client = Client(cluster.network)
         self.namespace = namespace or f"{PREFIX}-{secrets.token_hex(2)}"
         self.pods = tuple(f"etcd-{number}" for number in range(size))
-        self.config, self.kubeconfig = directory / "etcd-dr.yaml", directory / "kubeconfig"
-        self.programs, self._policy, self._reclaim = etcd, policy, reclaim
+        self.config = directory / "etcd-dr.yaml"
+        self.kubeconfig = directory / "kubeconfig"
+        self.programs = etcd
+        self._policy = policy
+        self._reclaim = reclaim
         self._disks = cluster.machines["cp1"].disk / "var/lib/volumes" / self.namespace
         peers = ",".join(f"{pod}=https://{pod}.$(SERVICE):2380" for pod in self.pods)
-        self._words = {"NS": self.namespace, "IMAGE": f"{REGISTRY}/etcd:{etcd.version}", "PEERS": peers}
-        self._words |= {"SIZE": str(size), "VOLUME": volume, "RECLAIM": reclaim, "SCALED": when_scaled}
+        self._placeholders = {"NS": self.namespace, "IMAGE": f"{REGISTRY}/etcd:{etcd.version}", "PEERS": peers}
+        self._placeholders |= {"SIZE": str(size), "VOLUME": volume, "RECLAIM": reclaim, "SCALED": when_scaled}
 
     def __enter__(self) -> Self:
-        with contextlib.ExitStack() as undo:
-            undo.push(self)
-            for number in range(3 * len(self.pods)):  # a claim that is made anew takes another one
+        with contextlib.ExitStack() as cleanup:
+            cleanup.push(self)
+            for number in range(3 * len(self.pods)):  # spare volumes for recreated PVCs
                 (self._disks / str(number)).mkdir(parents=True)
-            self._apply(self._manifests(DISK=each.name)["PersistentVolume"] for each in self._disks.iterdir())
+            self._apply(self._manifests(DISK=disk.name)["PersistentVolume"] for disk in self._disks.iterdir())
             self.install()
             self.wait_until_ready()
-            if self._policy != "Parallel":  # it would never have begun: pod 0 is not ready without a quorum
+            if self._policy != "Parallel":  # OrderedReady cannot bootstrap, because pod 0 is not ready without quorum
                 self.kubectl("delete", "statefulset", "etcd", "--cascade=orphan")
                 self._apply([self._manifests(POLICY=self._policy)["StatefulSet"]])
             self.config.write_text(yaml.safe_dump(self.configuration()))
             self.client.wait_for_writes()
-            undo.pop_all()
+            cleanup.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
         self.client.close()
         self.kubectl("delete", "statefulsets,pods", "--all", "--grace-period=1", "--wait=false")
         self.kubectl("delete", "namespace", self.namespace, "--ignore-not-found", "--wait=false")
-        everything = "persistentvolumes,clusterroles,clusterrolebindings"
-        self.kubectl("delete", everything, f"--selector=for={self.namespace}", "--wait=false")
-        wait_for("the end of all pods", lambda: not self.get("pods")["items"], seconds=300, every=1)
+        cluster_scoped_kinds = "persistentvolumes,clusterroles,clusterrolebindings"
+        self.kubectl("delete", cluster_scoped_kinds, f"--selector=for={self.namespace}", "--wait=false")
+        wait_for("the deletion of all pods", lambda: not self.get("pods")["items"], seconds=300, every=1)
         shutil.rmtree(self._disks, ignore_errors=True)
 
     def install(self) -> None:
-        """Apply the manifests, with certificates of a new authority, and give the laptop its rights."""
-        manifests, tls = self._manifests(), self._certificates()
+        """Apply the manifests with certificates from a new CA, and grant the CLI its permissions."""
+        manifests = self._manifests()
+        tls = self._certificates()
         self.grant()
         for name in ("client", "server"):
             files = {"ca.crt": "ca.crt", "tls.crt": f"{name}.crt", "tls.key": f"{name}.key"}
@@ -196,27 +210,27 @@ class EtcdSet:
         self.client.connect(self.get("service", "etcd-client")["spec"]["clusterIP"], tls)
 
     def grant(self) -> None:
-        """Make the namespace, and a service account that has the roles of the manual and nothing else."""
+        """Create the namespace, and a service account that has only the roles in the manual."""
         account = {"kind": "ServiceAccount", "name": "etcd-dr", "namespace": self.namespace}
-        made = [self._manifests()[kind] for kind in ("Namespace", "ServiceAccount")]
+        resources = [self._manifests()[kind] for kind in ("Namespace", "ServiceAccount")]
         for role in self.roles():
             metadata = {"name": f"{self.namespace}-{role['metadata']['name']}", "labels": {"for": self.namespace}}
             binding = {"roleRef": {"kind": role["kind"], "name": metadata["name"]}, "subjects": [account]}
-            made.append(role | {"metadata": metadata})
-            made.append({"apiVersion": role["apiVersion"], "kind": f"{role['kind']}Binding", "metadata": metadata})
-            made[-1] |= binding
-        self._apply(made)
+            resources.append(role | {"metadata": metadata})
+            resources.append({"apiVersion": role["apiVersion"], "kind": f"{role['kind']}Binding", "metadata": metadata})
+            resources[-1] |= binding
+        self._apply(resources)
         kubeconfig = yaml.safe_load(self.cluster.kubeconfig().read_text())
         kubeconfig["users"][0]["user"] = {"token": self.kubectl("create", "token", "etcd-dr", "--duration=6h").strip()}
         self.kubeconfig.write_text(yaml.safe_dump(kubeconfig))
 
     def roles(self) -> list[dict[str, Any]]:
         blocks = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.DOTALL)
-        documents = [each for block in blocks if "rules:" in block for each in yaml.safe_load_all(block)]
-        return [each for each in documents if each["kind"] in ("Role", "ClusterRole")]
+        documents = [document for block in blocks if "rules:" in block for document in yaml.safe_load_all(block)]
+        return [document for document in documents if document["kind"] in ("Role", "ClusterRole")]
 
     def configuration(self) -> dict[str, Any]:
-        pods = {"statefulset": f"{self.namespace}/etcd", "keeper_image": KEEPER_IMAGE}
+        pods = {"statefulset": f"{self.namespace}/etcd", "keeper_image": UTILITY_IMAGE}
         cluster = {"name": "shop", "store": "s", "control_plane": {"platform": "pods", "pods": pods}}
         cluster |= {"health": PATIENT | {"thresholds": SLOWNESS_IS_NO_FINDING}}
         store = {"name": "s", "directory": {"path": str(self.directory / "store")}}
@@ -224,35 +238,36 @@ class EtcdSet:
         return {"clusters": [cluster], "stores": [store], "encryption": {"enabled": False}}
 
     def use_bucket(self, store: WeedBeside) -> dict[str, Any]:
-        """Let the laptop encrypt into a bucket from now on; return its configuration."""
-        root, config = self.directory, self.configuration()
+        """Configure the CLI to store encrypted snapshots in a bucket, and return the configuration."""
+        root = self.directory
+        config = self.configuration()
         s3 = {"bucket": store.make_bucket("backups"), "endpoint": store.endpoint, **key_files(root, ADMIN)}
         keys = {"recipients": self.run("keygen", "--to", "key").stdout.split()[:1], "identity_files": [root / "key"]}
         config |= {"stores": [{"name": "s", "s3": s3}], "encryption": keys, "state_dir": root / "state"}
         self.config.write_text(json.dumps(config, default=str))
         return config
 
-    def run(self, *words: str | Path, program: Sequence[str] = ()) -> subprocess.CompletedProcess[str]:
-        """Run our command beside the node, whatever comes of it; or a `program` that stands in for it."""
+    def run(self, *args: str | Path, program: Sequence[str] = ()) -> subprocess.CompletedProcess[str]:
+        """Run etcd-dr on the test host, without checking its exit status. `program` replaces the executable."""
         environ = {"PATH": f"{self.programs.etcd.parent}:{os.environ['PATH']}", "HOME": str(self.directory)}
         environ |= {"KUBECONFIG": str(self.kubeconfig), "ETCD_DR_CONFIG": str(self.config), **NO_CLOUD_ACCESS}
-        command = [*self.cluster.network.enter, *(program or [Path(sys.prefix) / "bin" / "etcd-dr"]), *words]
+        command = [*self.cluster.network.enter, *(program or [Path(sys.prefix) / "bin" / "etcd-dr"]), *args]
         return subprocess.run(command, env=environ, cwd=self.directory, capture_output=True, text=True, check=False)
 
-    def kubectl(self, *words: str, said: str | None = None) -> str:
+    def kubectl(self, *args: str, said: str | None = None) -> str:
         """Run kubectl in the namespace, as the cluster's administrator."""
-        return self.cluster.kubectl("--namespace", self.namespace, *words, said=said, seconds=600)
+        return self.cluster.kubectl("--namespace", self.namespace, *args, said=said, seconds=600)
 
-    def get(self, *words: str) -> Any:
-        return json.loads(self.kubectl("get", *words, "-o", "json"))
+    def get(self, *args: str) -> Any:
+        return json.loads(self.kubectl("get", *args, "-o", "json"))
 
     def patch(self, operation: str, path: str, value: object = None) -> None:
-        """Change one thing in the set's `spec`."""
+        """Apply one JSON Patch operation to the StatefulSet's `spec`."""
         change = [{"op": operation, "path": f"/spec{path}", "value": value}]
         self.kubectl("patch", "statefulset", "etcd", "--type=json", "--patch", json.dumps(change))
 
-    def etcdctl(self, pod: str, *words: str) -> Any:
-        return json.loads(self.kubectl("exec", pod, "--", "etcdctl", "--command-timeout=60s", "-wjson", *words))
+    def etcdctl(self, pod: str, *args: str) -> Any:
+        return json.loads(self.kubectl("exec", pod, "--", "etcdctl", "--command-timeout=60s", "-wjson", *args))
 
     def read_log(self, pod: str) -> str:
         """Return the log of the pod's latest container. The pod does not have to exist yet."""
@@ -260,48 +275,57 @@ class EtcdSet:
         return self.kubectl("logs", selector, "--tail=-1", "--ignore-errors")
 
     def data_of(self, pod: str) -> Path:
-        """Return where this computer has the volume of a pod's claim."""
+        """Return the host directory of the volume that is bound to a pod's PVC."""
         return self._disks / self.get("pvc", f"etcd-data-{pod}")["spec"]["volumeName"].rpartition("-")[2]
 
     def wait_until_ready(self, *pods: str) -> None:
         def ready() -> set[str]:
-            there = [each for each in self.get("pods")["items"] if "deletionTimestamp" not in each["metadata"]]
-            states = {each["metadata"]["name"]: each["status"].get("containerStatuses", [{}])[0] for each in there}
+            live_pods = [pod for pod in self.get("pods")["items"] if "deletionTimestamp" not in pod["metadata"]]
+            states = {pod["metadata"]["name"]: pod["status"].get("containerStatuses", [{}])[0] for pod in live_pods}
             return {name for name, state in states.items() if state.get("ready")}
 
         wait_for("pods that are ready", lambda: ready() >= set(pods or self.pods), seconds=600, every=2)
 
     def scale(self, replicas: int) -> None:
-        """Return when the pods that are too many are gone."""
+        """Scale the StatefulSet, and wait until the surplus pods are deleted."""
         self.kubectl("scale", "statefulset", "etcd", f"--replicas={replicas}")
         for pod in self.pods[replicas:]:
             self.kubectl("wait", "--for=delete", "--timeout=10m", f"pod/{pod}")
 
-    def lose(self, *pods: str) -> None:
-        """Delete claims with their pods. Volumes go with them where the policy says so, as by a provisioner."""
-        claims, ours = [f"etcd-data-{pod}" for pod in pods], self.get("pv", f"--selector=for={self.namespace}")["items"]
-        volumes = [each["metadata"]["name"] for each in ours if each["spec"].get("claimRef", {}).get("name") in claims]
-        gone = [*(f"pvc/{claim}" for claim in claims), *(f"pod/{pod}" for pod in pods)]
-        self.kubectl("delete", *gone, "--ignore-not-found")
+    def delete_pvcs(self, *pods: str) -> None:
+        """Delete pods and their PVCs. If the reclaim policy is Delete, also delete the volumes, like a provisioner."""
+        claims = [f"etcd-data-{pod}" for pod in pods]
+        all_volumes = self.get("pv", f"--selector=for={self.namespace}")["items"]
+        volumes = [pv["metadata"]["name"] for pv in all_volumes if pv["spec"].get("claimRef", {}).get("name") in claims]
+        resources = [*(f"pvc/{claim}" for claim in claims), *(f"pod/{pod}" for pod in pods)]
+        self.kubectl("delete", *resources, "--ignore-not-found")
         if self._reclaim == "Delete":
             self.kubectl("delete", "persistentvolumes", *volumes)
 
     def _apply(self, documents: Iterable[dict[str, Any]]) -> None:
         self.kubectl("apply", "-f", "-", said=yaml.safe_dump_all(documents))
 
-    def _manifests(self, **more: str) -> dict[str, Any]:
-        words = {"POLICY": "Parallel", "DISK": "", **self._words, **more}
-        text = re.sub(r"<(\w+)>", lambda found: words[found[1]], _MANIFESTS.read_text())
-        return {each["kind"]: each for each in yaml.safe_load_all(text)}
+    def _manifests(self, **overrides: str) -> dict[str, Any]:
+        values = {"POLICY": "Parallel", "DISK": "", **self._placeholders, **overrides}
+        text = re.sub(r"<(\w+)>", lambda match: values[match[1]], _MANIFESTS.read_text())
+        return {document["kind"]: document for document in yaml.safe_load_all(text)}
 
     def _certificates(self) -> Path:
         tls = self.directory / f"tls-{secrets.token_hex(2)}"
         tls.mkdir()
         names = [f"DNS:{pod}.etcd{domain}" for pod in self.pods for domain in ("", f".{self.namespace}.svc")]
-        signed = ["-CA", tls / "ca.crt", "-CAkey", tls / "ca.key", "-addext", "basicConstraints=CA:false"]
-        signed += ["-addext", f"subjectAltName=IP:127.0.0.1,{','.join(names)}"]
-        new = ("openssl", "req", "-x509", "-nodes", "-days=900", "-newkey=ec", "-pkeyopt=ec_paramgen_curve:prime256v1")
+        signing_flags = ["-CA", tls / "ca.crt", "-CAkey", tls / "ca.key", "-addext", "basicConstraints=CA:false"]
+        signing_flags += ["-addext", f"subjectAltName=IP:127.0.0.1,{','.join(names)}"]
+        openssl_req = (
+            "openssl",
+            "req",
+            "-x509",
+            "-nodes",
+            "-days=900",
+            "-newkey=ec",
+            "-pkeyopt=ec_paramgen_curve:prime256v1",
+        )
         for name in ("ca", "client", "server"):
             files = ("-keyout", tls / f"{name}.key", "-out", tls / f"{name}.crt")
-            finished([*new, f"-subj=/CN={name}", *files, *(signed if name != "ca" else ())])
+            run_checked([*openssl_req, f"-subj=/CN={name}", *files, *(signing_flags if name != "ca" else ())])
         return tls

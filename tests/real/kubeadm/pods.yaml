@@ -1,4 +1,4 @@
-# One document of each kind; pods.py fills in what stands in angle brackets.
+# One document of each kind; pods.py replaces the placeholders in angle brackets.
 apiVersion: v1
 kind: PersistentVolume
 metadata:
@@ -70,7 +70,7 @@ spec:
             - --initial-cluster=<PEERS>
             - --initial-cluster-state=new
             - --initial-cluster-token=etcd-$(NAMESPACE)
-            - --heartbeat-interval=300 # a busy computer is no reason for an election
+            - --heartbeat-interval=300 # avoids elections on a busy computer
             - --election-timeout=3000
             - --client-cert-auth
             - --trusted-ca-file=$(ETCDCTL_CACERT)

@@ -1,10 +1,4 @@
-"""A kubeadm cluster under the protection of this project's own chart, and the machine from which it is recovered.
-
-protected = ProtectedCluster(cluster, store, chart=chart)
-protected.install()                        # the commands of the README
-protected.wait_for_snapshot()              # the next one that the schedule makes
-protected.run("recover", "run", "--yes")   # as a person does it beside the cluster
-"""
+"""A kubeadm cluster with the etcd-dr chart installed, and the CLI that recovers it from the test host."""
 
 from __future__ import annotations
 
@@ -37,7 +31,11 @@ _COMMAND = Path(sys.prefix) / "bin" / "etcd-dr"
 
 
 class ProtectedCluster:
-    """What is kept outside the cluster lies in `kit`: configuration, certificates, credentials and the private key."""
+    """A cluster that the operator backs up.
+
+    The directory `kit` contains the files that are kept outside the cluster: the configuration, certificates,
+    credentials and private key.
+    """
 
     def __init__(self, cluster: KubeadmCluster, store: WeedBeside, *, helm: Path, etcd: EtcdBinaries) -> None:
         self.cluster = cluster
@@ -59,9 +57,9 @@ class ProtectedCluster:
 
     @property
     def plan(self) -> dict[str, Any]:
-        """The last plan that `recover` carried out."""
-        made: dict[str, Any] = json.loads((self.kit / "plan.json").read_text())
-        return made
+        """The last plan that `recover` ran."""
+        plan: dict[str, Any] = json.loads((self.kit / "plan.json").read_text())
+        return plan
 
     def install(self, *, cron: str = "* * * * *") -> None:
         """Install the chart with the README's Secrets and the example for kubeadm, and a snapshot every minute."""
@@ -81,91 +79,93 @@ class ProtectedCluster:
         self._run_helm("install", "etcd-dr", CHART, "--values", path, "--wait", "--timeout", "5m")
 
     def wait_for_snapshot(self, *, seconds: float = 300) -> dict[str, Any]:
-        """Return the first snapshot from now on that the operator makes by its schedule and proves `consistent`."""
-        begun = datetime.now(UTC)
-        found: list[dict[str, Any]] = []
+        """Wait for the next scheduled snapshot that is verified as `consistent`, and return it."""
+        started_at = datetime.now(UTC)
+        verified: list[dict[str, Any]] = []
 
-        def is_there() -> bool:
-            scheduled = [each for each in self.snapshots() if _is_scheduled(each, since=begun)]
-            found[:] = [each for each in scheduled if each["level"] == "consistent"]
-            return bool(found)
+        def is_stored() -> bool:
+            scheduled = [snapshot for snapshot in self.snapshots() if _is_scheduled(snapshot, since=started_at)]
+            verified[:] = [snapshot for snapshot in scheduled if snapshot["level"] == "consistent"]
+            return bool(verified)
 
-        wait_for("a scheduled snapshot that is consistent", is_there, seconds=seconds, every=3)
-        return found[0]
+        wait_for("a scheduled snapshot that is consistent", is_stored, seconds=seconds, every=3)
+        return verified[0]
 
-    def wait_until_recorded(self, moment: datetime, *, seconds: float = 300) -> None:
-        """Return once the log of changes has all that was written until then."""
+    def wait_until_recorded(self, until: datetime, *, seconds: float = 300) -> None:
+        """Wait until the change log contains all writes up to this time."""
 
-        def is_there() -> bool:
-            done = self.run("snapshot", "list", "-o", "json")
-            assert done.returncode == 0, done.stderr
-            changes = json.loads(done.stdout)["changes"]  # null before the first ones
-            return any(datetime.fromisoformat(each["until"]) >= moment for each in (changes or {}).get("covered", ()))
+        def is_stored() -> bool:
+            result = self.run("snapshot", "list", "-o", "json")
+            assert result.returncode == 0, result.stderr
+            changes = json.loads(result.stdout)["changes"]  # null until the first changes are recorded
+            return any(datetime.fromisoformat(span["until"]) >= until for span in (changes or {}).get("covered", ()))
 
-        wait_for(f"a log of changes until {moment}", is_there, seconds=seconds, every=5)
+        wait_for(f"the change log to reach {until}", is_stored, seconds=seconds, every=5)
 
     def wait_until_whole(self) -> None:
-        """Return once new pods run on every node, and the operator has gone on without a hand on it."""
+        """Wait until new pods run on every node and the operator has resumed its snapshots without intervention."""
         self.cluster.wait_until_it_works()
         self.wait_for_snapshot()
         self.is_whole = True
 
     def snapshots(self) -> list[dict[str, Any]]:
-        """Return what `snapshot list` says, seen from beside the cluster."""
-        done = self.run("snapshot", "list", "-o", "json")
-        assert done.returncode == 0, done.stderr
-        listed: list[dict[str, Any]] = json.loads(done.stdout)["snapshots"]
-        return listed
+        """Return the snapshots that `snapshot list` reports on the test host."""
+        result = self.run("snapshot", "list", "-o", "json")
+        assert result.returncode == 0, result.stderr
+        snapshots: list[dict[str, Any]] = json.loads(result.stdout)["snapshots"]
+        return snapshots
 
     def findings(self, severity: str) -> list[dict[str, Any]]:
-        """Return what `doctor` finds of this severity, by ssh to the nodes."""
-        done = self.run("doctor", "--timeout", "60s", "-o", "json")
-        assert done.stdout, done.stderr
-        return [finding for finding in json.loads(done.stdout)["findings"] if finding["severity"] == severity]
+        """Run `doctor` with ssh access to the nodes, and return the findings of this severity."""
+        result = self.run("doctor", "--timeout", "60s", "-o", "json")
+        assert result.stdout, result.stderr
+        return [finding for finding in json.loads(result.stdout)["findings"] if finding["severity"] == severity]
 
-    def run(self, *words: str | Path, seconds: float = 900) -> subprocess.CompletedProcess[str]:
-        """Run our command on the machine beside the cluster, whatever comes of it."""
+    def run(self, *args: str | Path, seconds: float = 900) -> subprocess.CompletedProcess[str]:
+        """Run etcd-dr on the test host, without checking its exit status."""
         programs = f"{self._etcd.etcd.parent}:{os.environ.get('PATH', '')}"
         environ = {"PATH": programs, "HOME": str(self.kit), "TMPDIR": str(self.network.directory)}
-        command = [*self.network.enter, _COMMAND, "--config", self.config, *words]
+        command = [*self.network.enter, _COMMAND, "--config", self.config, *args]
         return subprocess.run(
             command, env=environ, cwd=self.kit, capture_output=True, text=True, check=False, timeout=seconds
         )
 
-    def recover(self, *words: str, seconds: float = 300) -> str:
-        """Make the plan that these words ask for, and carry it out without a question; return what was said.
+    def recover(self, *args: str, seconds: float = 300) -> str:
+        """Plan a recovery with these flags, run it without prompts, and return the output.
 
-        While nodes still find one another after a boot, there may be no such plan yet, or it is stale at once: then
-        nothing was done, and it is made anew, for so many seconds.
+        While the members reconnect after a boot, planning can fail or the plan can become stale immediately. Neither
+        changes the cluster, so planning is repeated until the timeout.
         """
-        path, said = self.kit / "plan.json", ""
+        path = self.kit / "plan.json"
+        output = ""
 
-        def is_done() -> bool:
-            nonlocal said
-            planned = self.run("recover", "plan", "-o", "json", *words)
+        def try_recover() -> bool:
+            nonlocal output
+            planned = self.run("recover", "plan", "-o", "json", *args)
             if planned.returncode != 0:
-                said = planned.stderr
+                output = planned.stderr
                 return False
             path.write_text(planned.stdout)
-            done = self.run("recover", "run", "--plan", path, "--yes", "-o", "json")
-            said = done.stdout + done.stderr
-            assert done.returncode == 0 or PlanStale.code in done.stderr, said
-            return done.returncode == 0
+            result = self.run("recover", "run", "--plan", path, "--yes", "-o", "json")
+            output = result.stdout + result.stderr
+            assert result.returncode == 0 or PlanStale.code in result.stderr, output
+            return result.returncode == 0
 
         try:
-            wait_for(f"a plan for {' '.join(words) or 'the recovery'}", is_done, seconds=seconds, every=3)
+            wait_for(f"a plan for {' '.join(args) or 'the recovery'}", try_recover, seconds=seconds, every=3)
         except TimeoutError as error:
-            raise TimeoutError(f"{error}\n{said}") from None
-        return said
+            raise TimeoutError(f"{error}\n{output}") from None
+        return output
 
-    def _run_helm(self, *words: str | Path) -> None:
+    def _run_helm(self, *args: str | Path) -> None:
         kubeconfig = self.cluster.kubeconfig()
-        self.network.run(self._helm, *words, "--namespace", "kube-system", "--kubeconfig", kubeconfig)
+        self.network.run(self._helm, *args, "--namespace", "kube-system", "--kubeconfig", kubeconfig)
 
     def _values(self, *, cron: str) -> dict[str, Any]:
         values: dict[str, Any] = yaml.safe_load(EXAMPLES["kubeadm"].read_text())
         config = values["config"]
-        [cluster], [store] = config["clusters"], config["stores"]
+        [cluster] = config["clusters"]
+        [store] = config["stores"]
         cluster["etcd"]["endpoints"] = [f"https://{m.address}:2379" for m in self.cluster.machines.values()]
         cluster["schedule"] = {"cron": cron}
         cluster["changes"] = {"enabled": True, "interval": "2s"}
@@ -182,20 +182,23 @@ class ProtectedCluster:
             for name, content in files.items():
                 (self.kit / directory / name).write_bytes(content)
                 (self.kit / directory / name).chmod(0o600)
-        outside = copy.deepcopy(config)
-        del outside["kubernetes"]
-        outside["clusters"][0]["control_plane"] = self._control_plane()
-        outside["encryption"]["identity_files"] = [str(self.kit / "etcd-dr.key")]
-        outside["state_dir"] = str(self.kit / "state")
-        self.config.write_text(yaml.safe_dump(outside).replace("/etc/etcd-dr/", f"{self.kit}/"))
+        cli_config = copy.deepcopy(config)
+        del cli_config["kubernetes"]
+        cli_config["clusters"][0]["control_plane"] = self._control_plane()
+        cli_config["encryption"]["identity_files"] = [str(self.kit / "etcd-dr.key")]
+        cli_config["state_dir"] = str(self.kit / "state")
+        self.config.write_text(yaml.safe_dump(cli_config).replace("/etc/etcd-dr/", f"{self.kit}/"))
 
     def trust_machines(self) -> Path:
-        """Write down the keys of all machines for ssh, and return the file. A new machine has a new one."""
-        known = self.kit / "known_hosts"
+        """Write the current host keys to a known_hosts file, and return its path.
+
+        Call this after replacing a machine.
+        """
+        known_hosts = self.kit / "known_hosts"
         machines = self.cluster.machines.values()
         keys = [(m.address, (m.disk / "etc/ssh/ssh_host_ed25519_key.pub").read_text()) for m in machines]
-        known.write_text("".join(f"{address} {key}" for address, key in keys))
-        return known
+        known_hosts.write_text("".join(f"{address} {key}" for address, key in keys))
+        return known_hosts
 
     def _control_plane(self) -> dict[str, Any]:
         machines = self.cluster.machines.values()
@@ -207,10 +210,10 @@ class ProtectedCluster:
         }
 
     def _keygen(self) -> str:
-        done = subprocess.run(
+        result = subprocess.run(
             [_COMMAND, "keygen", "--to", self.kit / "etcd-dr.key"], capture_output=True, text=True, check=True
         )
-        return done.stdout.split()[0]
+        return result.stdout.split()[0]
 
 
 def _is_scheduled(snapshot: dict[str, Any], *, since: datetime) -> bool:

@@ -1,4 +1,4 @@
-"""Real clusters that are protected as the README and the tutorials describe: kubeadm with Helm, and etcd under systemd."""
+"""Real kubeadm and systemd clusters that are protected as the README and the tutorials describe."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from real.kubeadm.machines import Machine, Network, wait_for
 from real.kubeadm.store import WeedBeside
 from real.kubeadm.user import User
 from real.peers.local_cluster import EtcdBinaries
-from real.readme_room import CHECK_INSTALLATION, INSTALL, PROTECT_WITH_HELM, RESTORE
+from real.readme_sandbox import CHECK_INSTALLATION, INSTALL, PROTECT_WITH_HELM, RESTORE
 from real.tutorials import KUBEADM, SYSTEMD
 from tools.image_archive import build_from_checkout
 from tools.kubeadm import KubeadmAssets
@@ -40,7 +40,7 @@ class Site:
         self._zstd = zstd
         store.make_bucket("company-backups")
 
-    def user(self, machine: Machine, name: str):
+    def user(self, machine: Machine, name: str) -> User:
         return User(machine, name, store_endpoint=self.store.endpoint)
 
     def take_key(self, user: User):
@@ -49,7 +49,7 @@ class Site:
         user.copy_in(root.home / "etcd-dr.key")
         root.succeed("rm -f etcd-dr.key values.yaml")
 
-    def workstation_user(self):
+    def workstation_user(self) -> User:
         """Return a user on a new machine that has only etcd-dr and ssh access to the nodes."""
         machine = Machine(self.network, "workstation", number=_WORKSTATION_NUMBER, kit=self._kit)
         machine.boot()
@@ -58,7 +58,7 @@ class Site:
         user.allow_ssh_to(self.machines, self.network)
         return user
 
-    def node_user(self):
+    def node_user(self) -> User:
         """Return a user with sudo on the first node. Root there can ssh to the other nodes, but not to its own."""
         first, *others = self.machines
         self.user(first, "root").allow_ssh_to(others, self.network)
@@ -88,14 +88,14 @@ class KubeadmSite(Site):
         root.succeed(INSTALL + PROTECT_WITH_HELM + CHECK_INSTALLATION)
         _wait_for_snapshot(root)
 
-    def follow_kubeadm_tutorial(self, helm: Path):
+    def follow_kubeadm_tutorial(self, helm: Path) -> User:
         """Run the commands of the kubeadm tutorial as they are written, and return the user who ran them."""
         root = self._prepare_helm_installation(helm)
         root.allow_ssh_to(self.machines[1:], self.network)
         KUBEADM.follow(lambda script: root.succeed(script).stdout, before={})
         return root
 
-    def follow_systemd_tutorial(self):
+    def follow_systemd_tutorial(self) -> User:
         """Run the commands of the systemd tutorial as they are written, and return the user who ran them."""
         root = self.user(self.machines[0], "root")
         root.prepare_installation(self._archive, {"zstd": self._zstd})
@@ -106,7 +106,7 @@ class KubeadmSite(Site):
         SYSTEMD.follow(lambda script: root.succeed(script).stdout, before=wait)
         return root
 
-    def _prepare_helm_installation(self, helm: Path):
+    def _prepare_helm_installation(self, helm: Path) -> User:
         """Import the image on all nodes except the first, and return root on the first node, with the release files."""
         directory = self.network.directory
         image = directory / f"{RELEASE.name}-image-amd64.tar"
@@ -177,7 +177,8 @@ class SystemdSite(Site):
     def create(self, size: int, etcd: EtcdBinaries):
         numbers = range(1, size + 1)
         self.machines = [Machine(self.network, f"etcd{number}", number=number, kit=self._kit) for number in numbers]
-        now, certificates = datetime.now(UTC), self.network.directory / "pki"
+        now = datetime.now(UTC)
+        certificates = self.network.directory / "pki"
         authority = LocalAuthority(
             certificates, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(days=365)
         )

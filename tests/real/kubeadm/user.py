@@ -10,7 +10,7 @@ from pathlib import Path
 import pexpect
 
 from real.kubeadm.machines import Machine, Network
-from real.readme_room import INSTALL
+from real.readme_sandbox import INSTALL
 
 _PROMPTS = {
     "addresses": r"Connect to these nodes over SSH\? \(",
@@ -29,10 +29,11 @@ class Transcript:
     prompts: list[str]
 
 
-def answer_prompts(command, *, method=""):
+def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
     """Run a command in a terminal, and agree to every prompt. `method` is typed if a method must be chosen."""
     answers = {"addresses": "yes", "method": method, "condition": "yes"}
-    prompts, output = [], ""
+    prompts = []
+    output = ""
     with pexpect.spawn(command[0], command[1:], encoding="utf-8", timeout=600, dimensions=(50, 200)) as child:
         while (index := child.expect([pexpect.EOF, r"(?:q to quit|\(yes/no)\): ", _PROMPTS["plan"]])) != 0:
             shown = child.before + child.after
@@ -88,7 +89,7 @@ class User:
         assert result.returncode == 0, f"{script}\n{result.stdout}{result.stderr}"
         return result
 
-    def run_in_terminal(self, script: str, *, method=""):
+    def run_in_terminal(self, script: str, *, method="") -> Transcript:
         return answer_prompts([*self.machine.enter(), *self._shell(script)], method=method)
 
     def _shell(self, script: str):

@@ -1,12 +1,14 @@
-"""Control planes over real clusters: as local processes, and behind real sshd with a kubelet or a systemd played.
+"""Control planes for real etcd clusters: local processes, or nodes with a real sshd and a fake kubelet or systemd.
 
-    plane.cluster     the LocalCluster; its members are found whoever started them
-    plane.control     what is tested: etcd_dr.ports.control_plane.ControlPlane
-    plane.section()   the same as a `control_plane:` section of a configuration file
-    plane.hosts       the ssh servers by node name, to be cut and started again (none for local processes)
+    plane.cluster     the LocalCluster, which also finds members that another process started
+    plane.control     the ControlPlane adapter under test
+    plane.section()   the equivalent `control_plane:` section of a configuration file
+    plane.hosts       the ssh servers by node name (empty for local processes)
 
-Every node behind ssh sees its own directory at /mnt, in the mount namespace of its sshd, so all nodes have the same
-paths: /mnt/kubernetes/manifests, /mnt/units, /mnt/state.
+Each sshd has a mount namespace with the node's directory at /mnt, so all nodes use the same paths:
+/mnt/kubernetes/manifests, /mnt/units and /mnt/state.
+
+A "writer" is a client of etcd that a recovery must stop, such as kube-apiserver. The writers here run sleep(1).
 """
 
 from __future__ import annotations
@@ -42,12 +44,12 @@ from real.peers.sshd import Sshd, SshdProgram
 
 _MANIFESTS = "/mnt/kubernetes/manifests"
 _UNITS = ("etcd.service", "kube-apiserver.service")
-_BETWEEN = {".json": '", ', ".service": " ", ".yaml": "\n"}
+_FLAG_SEPARATORS = {".json": '", ', ".service": " ", ".yaml": "\n"}
 
 
 @dataclass
 class Plane:
-    """One control plane over one cluster."""
+    """A real etcd cluster, and the control-plane adapter that manages its nodes."""
 
     cluster: LocalCluster
     directory: Path
@@ -61,45 +63,49 @@ class Plane:
         return self.settings
 
     def start_by_hand(self, name: str) -> None:
-        """Run `systemctl start etcd` on a node, as a person would, and wait for its end."""
+        """Run `systemctl start etcd` on a node without the adapter, and wait for the command to finish."""
         socket = self.directory / name / "manager" / "systemd.sock"
         systemctl.ask(str(socket), ["systemctl", "start", "etcd.service"])
 
     @contextlib.contextmanager
     def changed_settings(self, name: str, flag: str) -> Iterator[str]:
-        """Add a flag to how a node starts etcd, which is stopped, and yield the name of the file that it stands in."""
+        """Temporarily add a flag to a stopped etcd's command line, and yield the name of the changed file."""
         node = self.directory / name
-        places = ("node.json", "units/etcd.service", "kubernetes/*/etcd.yaml")
-        [path] = [path for place in places for path in node.glob(place)]
-        before = path.read_text()
+        patterns = ("node.json", "units/etcd.service", "kubernetes/*/etcd.yaml")
+        [path] = [path for pattern in patterns for path in node.glob(pattern)]
+        original = path.read_text()
         path.write_text(
-            re.sub(r'(?m)(^\s*- |")?--name=', lambda at: f"{at[1] or ''}{flag}{_BETWEEN[path.suffix]}{at[0]}", before)
+            re.sub(
+                r'(?m)(^\s*- |")?--name=',
+                lambda match: f"{match[1] or ''}{flag}{_FLAG_SEPARATORS[path.suffix]}{match[0]}",
+                original,
+            )
         )
         self._reload(node)
         try:
             yield path.name
         finally:
-            path.write_text(before)
+            path.write_text(original)
             self._reload(node)
 
     def _reload(self, node: Path) -> None:
         if (node / "manager").exists():
             systemctl.ask(str(node / "manager" / "systemd.sock"), ["systemctl", "daemon-reload"])
 
-    def wait_for(self, fact: Callable[[], bool]) -> None:
-        """Return once something has become so. Raises TimeoutError."""
-        wait_for(fact)
+    def wait_for(self, condition: Callable[[], bool]) -> None:
+        """Wait until the condition is true. Raises TimeoutError."""
+        wait_for(condition)
 
     @contextlib.contextmanager
     def held(self, program: str) -> Iterator[None]:
-        """Let a program of the nodes behind ssh wait, whoever calls it, and go on when the context is left."""
+        """Block every call of this program on the ssh nodes until the context exits."""
         real = shutil.which(program)
         assert real is not None
         gate = self.directory / f"{program}-waits"
         gate.touch()
         for name in self.hosts:
             wait = 'while [ -e "$0" ]; do sleep 0.05; done; exec "$@"'
-            _script(self.directory / name, program, "sh", "-c", wait, gate, real)
+            _write_script(self.directory / name, program, "sh", "-c", wait, gate, real)
         try:
             yield
         finally:
@@ -107,18 +113,18 @@ class Plane:
 
     @contextlib.contextmanager
     def no_api_server_reached(self, name: str) -> Iterator[None]:
-        """Let a node's kubelet be as after a power cut that took the quorum: it has reached no API server yet."""
+        """Restart a node's kubelet without a reachable API server, as after a power failure with quorum loss."""
         state = self.directory / name / "kubelet"
-        (state / "api-is-away").touch()
+        (state / "api-unreachable").touch()
         systemctl.ask(str(state / "systemd.sock"), ["systemctl", "restart", kubelet.UNIT])
         try:
             yield
         finally:
-            (state / "api-is-away").unlink()
+            (state / "api-unreachable").unlink()
 
     @contextlib.contextmanager
     def long_back_off(self, name: str) -> Iterator[None]:
-        """Let a node's kubelet be as after an hour of etcd and kube-apiserver that ended again and again."""
+        """Give etcd and kube-apiserver a restart back-off of one hour, as if they had been crash-looping."""
         back_off = self.directory / name / "kubelet" / "back-off"
         for program in ("etcd", "kube-apiserver"):
             for _ in range(2):
@@ -132,14 +138,14 @@ class Plane:
             back_off.unlink()
 
     def writer_runs(self, name: str, *, kind: str = "kube-apiserver") -> bool:
-        """Say whether the trivial writer of a node runs, or what works through it, from outside of the driver."""
+        """Return whether a node's fake kube-apiserver or kube-scheduler is running, without using the adapter."""
         program = f"/{_program_name(self.cluster, name, kind)} "
         return program in subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout
 
 
 @contextlib.contextmanager
 def local_plane(cluster: LocalCluster) -> Iterator[Plane]:
-    """Lend the members of a cluster as local nodes; what the driver starts dies with this process."""
+    """Run the members as local nodes. Processes that the adapter starts exit with the test process."""
     root = cluster.write_node_files(cluster.directory / "nodes")
     for member in cluster.members:
         _add_local_writer(root / member.name, _program(cluster, member.name))
@@ -156,19 +162,20 @@ def local_plane(cluster: LocalCluster) -> Iterator[Plane]:
         for writer in writers:
             writer.kill()
             writer.wait()
-        _end_writers(cluster)
+        _kill_writers(cluster)
 
 
 @contextlib.contextmanager
 def static_pod_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane]:
-    """Lend them as static pods: a kubelet for each node starts them, and one trivial kube-apiserver beside each."""
+    """Run the members as static pods. Each node has a fake kubelet, kube-apiserver and kube-scheduler."""
     root = cluster.directory / "nodes"
     with contextlib.ExitStack() as stack:
         cluster.stop()
         hosts = {}
         for number, member in enumerate(cluster.members):
             node = root / member.name
-            manifests, state = node / "kubernetes" / "manifests", node / "kubelet"
+            manifests = node / "kubernetes" / "manifests"
+            state = node / "kubelet"
             manifests.mkdir(parents=True)
             state.mkdir()
             command = member.settings.command_line(member.binaries.etcd)
@@ -177,12 +184,12 @@ def static_pod_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Pl
             )
             for kind in ("kube-apiserver", "kube-scheduler"):
                 write_pod(manifests / f"{kind}.yaml", kind, [str(_program(cluster, member.name, kind)), "100000"])
-            if number == 0:  # the others have no crictl, and are looked at through /proc
-                _script(node, "crictl", sys.executable, "-I", "-S", crictl.__file__, state)
-            _script(
+            if number == 0:  # the other nodes have no crictl, so the adapter falls back to /proc
+                _write_script(node, "crictl", sys.executable, "-I", "-S", crictl.__file__, state)
+            _write_script(
                 node, "systemctl", sys.executable, "-I", "-S", systemctl.__file__, state / "systemd.sock", "systemctl"
             )
-            _play(stack, kubelet.__file__, manifests, state)
+            _start_fake(stack, kubelet.__file__, manifests, state)
             hosts[member.name] = stack.enter_context(ssh_host(node, program))
         wait_for(lambda: all(member.is_running for member in cluster.members))
         cluster.wait_until_healthy()
@@ -195,14 +202,18 @@ def static_pod_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Pl
 
 @contextlib.contextmanager
 def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane]:
-    """Lend them as units; the second takes its name and data directory from an environment file."""
+    """Run the members as systemd units.
+
+    The second member reads its name and initial cluster from an environment file.
+    """
     root = cluster.directory / "nodes"
     with contextlib.ExitStack() as stack:
         cluster.stop()
         hosts = {}
         for number, member in enumerate(cluster.members):
             node = root / member.name
-            units, state = node / "units", node / "manager"
+            units = node / "units"
+            state = node / "manager"
             units.mkdir(parents=True)
             state.mkdir()
             command = member.settings.command_line(member.binaries.etcd)
@@ -211,9 +222,9 @@ def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane
             (units / "kube-apiserver.service").write_text(
                 f"[Unit]\nDescription=writer\n[Service]\nExecStart={writer}\n"
             )
-            _play(stack, systemd.__file__, units, state)
+            _start_fake(stack, systemd.__file__, units, state)
             for tool in ("systemctl", "journalctl"):
-                _script(node, tool, sys.executable, "-I", "-S", systemctl.__file__, state / "systemd.sock", tool)
+                _write_script(node, tool, sys.executable, "-I", "-S", systemctl.__file__, state / "systemd.sock", tool)
             wait_for(lambda state=state: (state / "systemd.sock").exists())
             hosts[member.name] = stack.enter_context(ssh_host(node, program))
             for unit in _UNITS:
@@ -221,14 +232,15 @@ def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane
         wait_for(lambda: all(member.is_running for member in cluster.members))
         cluster.wait_until_healthy()
         wait_for(lambda: all(_has_main_pid(root / name, unit) for name in hosts for unit in _UNITS))
-        places = {"drop_ins": "/mnt/units", "state_dir": "/mnt/state"}
-        yield _over_ssh(stack, cluster, hosts, {}, platform="systemd", systemd=places)
+        directories = {"drop_ins": "/mnt/units", "state_dir": "/mnt/state"}
+        yield _over_ssh(stack, cluster, hosts, {}, platform="systemd", systemd=directories)
 
 
 def _over_ssh(
     stack: contextlib.ExitStack, cluster: LocalCluster, hosts: dict[str, Sshd], ssh: dict[str, str], **section: Any
 ) -> Plane:
-    root, cancellation = cluster.directory / "nodes", CancellationSwitch()
+    root = cluster.directory / "nodes"
+    cancellation = CancellationSwitch()
     config = root / "ssh_config"
     config.write_text("".join(f"Host {name}\n  HostName 127.0.0.1\n{hosts[name].client_options()}" for name in hosts))
     section |= {"nodes": [{"name": name} for name in hosts], "ssh": {"config_file": str(config), **ssh}}
@@ -239,11 +251,13 @@ def _over_ssh(
 
 def ssh_host(node: Path, program: SshdProgram, *, mounts: dict[str, Path] | None = None) -> Sshd:
     """Return the ssh server of a node, which sees the node's directory at /mnt."""
-    _script(node, "sudo", "sh", "-c", 'test "$1" = -n || exit 1; shift; test "$1" != -- || shift; exec "$@"', "sudo")
+    _write_script(
+        node, "sudo", "sh", "-c", 'test "$1" = -n || exit 1; shift; test "$1" != -- || shift; exec "$@"', "sudo"
+    )
     path = f"{node / 'bin'}:{os.environ.get('PATH', '/usr/bin:/bin')}"
-    # A driver ends containers: it must not find those of a machine that is a Kubernetes node itself.
-    machines_own = shutil.which("crictl", path=f"{os.environ.get('PATH', '')}:/usr/local/bin:/usr/bin:/bin")
-    hidden = {machines_own: Path("/dev/null")} if machines_own else {}
+    # The adapter stops containers. Hide the host's crictl, in case the host is a Kubernetes node.
+    host_crictl = shutil.which("crictl", path=f"{os.environ.get('PATH', '')}:/usr/local/bin:/usr/bin:/bin")
+    hidden = {host_crictl: Path("/dev/null")} if host_crictl else {}
     return Sshd(
         node / "ssh",
         program,
@@ -253,27 +267,27 @@ def ssh_host(node: Path, program: SshdProgram, *, mounts: dict[str, Path] | None
     )
 
 
-def _script(node: Path, name: str, *command: str | Path) -> None:
+def _write_script(node: Path, name: str, *command: str | Path) -> None:
     path = node / "bin" / name
     path.parent.mkdir(exist_ok=True)
     path.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@"\n')
     path.chmod(0o755)
 
 
-def _play(stack: contextlib.ExitStack, module: str, directory: Path, state: Path) -> None:
-    process = start_child([sys.executable, module, directory, state], log=state / "played.log")
+def _start_fake(stack: contextlib.ExitStack, module: str, directory: Path, state: Path) -> None:
+    process = start_child([sys.executable, module, directory, state], log=state / "fake.log")
 
-    def end() -> None:
+    def kill() -> None:
         process.kill()
         process.wait()
 
-    stack.callback(end)
+    stack.callback(kill)
 
 
 def write_pod(
     path: Path, name: str, command: list[str], *, data_dir: Path | None = None, pki_dir: str = "", version: str = "1"
 ) -> None:
-    """Write the manifest of a static pod with one container, as far as a kubelet of ours reads it."""
+    """Write a static pod manifest with one container and the fields that the fake kubelet reads."""
     container: dict[str, Any] = {"name": name, "image": f"registry.example/{name}:{version}-0", "command": command}
     spec: dict[str, Any] = {"containers": [container], "hostNetwork": True}
     for volume, directory in (("data", data_dir), ("certs", pki_dir)):
@@ -289,9 +303,9 @@ def _write_etcd_unit(units: Path, command: list[str], *, through_environment: bo
     environment = ""
     if through_environment:
         moved = {"--initial-cluster", "--initial-cluster-state", "--name"}
-        lines = [word for word in command if word.partition("=")[0] in moved]
-        command = [word for word in command if word not in lines]
-        variables = [word.lstrip("-").partition("=") for word in lines]
+        lines = [arg for arg in command if arg.partition("=")[0] in moved]
+        command = [arg for arg in command if arg not in lines]
+        variables = [arg.lstrip("-").partition("=") for arg in lines]
         (units / "etcd.env").write_text(
             "".join(f"ETCD_{name.upper().replace('-', '_')}={value}\n" for name, _, value in variables)
         )
@@ -302,27 +316,27 @@ def _write_etcd_unit(units: Path, command: list[str], *, through_environment: bo
 
 
 def _program_name(cluster: LocalCluster, name: str, kind: str = "kube-apiserver") -> str:
-    """Return a program name that no other test on this machine has: drivers know writers by their program."""
+    """Return a program name that is unique to this test, because the adapters identify writers by program name."""
     token = hashlib.sha256(str(cluster.directory).encode()).hexdigest()[:8]
     return f"{kind}-{token}-{name}"
 
 
 def _program(cluster: LocalCluster, name: str, kind: str = "kube-apiserver") -> Path:
-    """Return a program that runs for long: a copy of sleep(1)."""
+    """Return a uniquely named copy of sleep(1)."""
     program = cluster.directory / "nodes" / name / _program_name(cluster, name, kind)
     program.parent.mkdir(parents=True, exist_ok=True)
     if not program.exists():
-        found = shutil.which("sleep")
-        assert found is not None
-        shutil.copyfile(Path(found).resolve(), program)
+        sleep = shutil.which("sleep")
+        assert sleep is not None
+        shutil.copyfile(Path(sleep).resolve(), program)
         program.chmod(0o755)
     return program
 
 
 def _add_local_writer(node: Path, program: Path) -> None:
-    described = json.loads((node / "node.json").read_text())
-    described["writers"] = [{"name": "kube-apiserver", "command": [str(program), "100000"]}]
-    (node / "node.json").write_text(json.dumps(described))
+    node_config = json.loads((node / "node.json").read_text())
+    node_config["writers"] = [{"name": "kube-apiserver", "command": [str(program), "100000"]}]
+    (node / "node.json").write_text(json.dumps(node_config))
 
 
 def _start_writer(cluster: LocalCluster, name: str) -> subprocess.Popen[bytes]:
@@ -331,33 +345,33 @@ def _start_writer(cluster: LocalCluster, name: str) -> subprocess.Popen[bytes]:
 
 
 def _pid_of(state: Path, container: str) -> int:
-    """Return the process of a container's newest life."""
+    """Return the PID of the latest container with this name."""
     return next(
-        int(each["pid"]) for each in json.loads((state / "containers.json").read_text()) if each["name"] == container
+        int(entry["pid"]) for entry in json.loads((state / "containers.json").read_text()) if entry["name"] == container
     )
 
 
 def _has_main_pid(node: Path, unit: str) -> bool:
-    """Say whether a node's manager knows the process of a unit: a program runs a moment before it does."""
+    """Return whether systemd reports a main PID for the unit. The process starts slightly earlier."""
     socket = node / "manager" / "systemd.sock"
-    _, said = systemctl.ask(str(socket), ["systemctl", "show", "-p", "MainPID", "--value", unit])
-    return said.strip() != "0"
+    _, output = systemctl.ask(str(socket), ["systemctl", "show", "-p", "MainPID", "--value", unit])
+    return output.strip() != "0"
 
 
-def _end_writers(cluster: LocalCluster) -> None:
-    """End the writers that a driver started."""
+def _kill_writers(cluster: LocalCluster) -> None:
+    """Kill the writers that the adapter started."""
     for member in cluster.members:
         program = f"/{_program_name(cluster, member.name)}"
-        while (process := find_process(lambda words, program=program: words[0].endswith(program))) is not None:
+        while (process := find_process(lambda args, program=program: args[0].endswith(program))) is not None:
             with process:
                 process.send_signal(SIGKILL)
                 process.wait(5)
 
 
-def wait_for(is_there: Callable[[], bool]) -> None:
-    """Return once something has become so. Raises TimeoutError."""
-    until = time.monotonic() + 60
-    while not is_there():
-        if time.monotonic() > until:
-            raise TimeoutError("it did not become so within a minute")
+def wait_for(condition: Callable[[], bool]) -> None:
+    """Wait until the condition is true. Raises TimeoutError."""
+    deadline = time.monotonic() + 60
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError("the condition was not met within 60 s")
         time.sleep(0.02)

@@ -1,10 +1,11 @@
-"""Stand-in for crictl on a node with our kubelet: `ps -q --name REGEX`, `ps -a -o json`, `logs --tail N ID` and
-`stop --timeout N ID...`.
+"""A fake crictl for nodes that run the fake kubelet.
 
-- As the real one without /etc/crictl.yaml, it warns on standard error; a container's log comes there, too.
-- A file `crictl-hangs` in STATE_DIRECTORY makes every command hang, one named `crictl-fails` makes it fail with its text.
+    python crictl.py STATE_DIRECTORY COMMAND...
 
-STATE_DIRECTORY comes first: the script that stands on the node's PATH puts it there.
+- It supports `ps -q --name REGEX`, `ps -a -o json`, `logs --tail N ID` and `stop --timeout N ID...`.
+- Like the real crictl without /etc/crictl.yaml, it prints a warning to standard error. Container logs also go there.
+- If STATE_DIRECTORY/crictl-hangs exists, every command hangs.
+- If STATE_DIRECTORY/crictl-fails exists, every command fails with that file's content as the message.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _WARNING = (
 )
 
 
-def _listed(container: dict[str, Any]) -> dict[str, object]:
+def _to_cri_container(container: dict[str, Any]) -> dict[str, object]:
     """Return a container as the runtime's API lists it (CRI, ListContainers)."""
     attempt = int(container["id"].rpartition("-")[2]) - 1
     return {
@@ -37,21 +38,21 @@ def _listed(container: dict[str, Any]) -> dict[str, object]:
 
 
 def _stop(container: dict[str, Any], *, seconds: int) -> None:
-    """Ask it to end, and kill it when the time is over: at once where it is 0."""
+    """Send SIGTERM, and SIGKILL after the timeout. If the timeout is 0, send only SIGKILL."""
     try:
         process = os.pidfd_open(container["pid"])
     except ProcessLookupError:
         return
-    ended = select.poll()
-    ended.register(process, select.POLLIN)
+    exit_poll = select.poll()
+    exit_poll.register(process, select.POLLIN)
     if seconds:
         signal.pidfd_send_signal(process, signal.SIGTERM)
-    if not seconds or not ended.poll(seconds * 1000):
+    if not seconds or not exit_poll.poll(seconds * 1000):
         signal.pidfd_send_signal(process, signal.SIGKILL)
-        ended.poll()
+        exit_poll.poll()
 
 
-def main(state: Path, words: list[str]) -> int:
+def main(state: Path, args: list[str]) -> int:
     if (state / "crictl-hangs").exists():
         time.sleep(120)
     print(_WARNING, file=sys.stderr)
@@ -59,27 +60,27 @@ def main(state: Path, words: list[str]) -> int:
         print((state / "crictl-fails").read_text(), file=sys.stderr)
         return 1
     containers = json.loads((state / "containers.json").read_text())
-    if words[:4] == ["ps", "-a", "-o", "json"]:
-        print(json.dumps({"containers": [_listed(each) for each in containers]}))
+    if args[:4] == ["ps", "-a", "-o", "json"]:
+        print(json.dumps({"containers": [_to_cri_container(entry) for entry in containers]}))
         return 0
-    if words[0] == "ps":
-        name = words[words.index("--name") + 1]
-        counted = [each for each in containers if each["running"] or "-a" in words]
-        print("\n".join(each["id"] for each in counted if re.search(name, each["name"])))
+    if args[0] == "ps":
+        name = args[args.index("--name") + 1]
+        selected = [entry for entry in containers if entry["running"] or "-a" in args]
+        print("\n".join(entry["id"] for entry in selected if re.search(name, entry["name"])))
         return 0
-    if words[0] == "logs":
-        # A container that ended in the meantime keeps its log, as in a real runtime: all of a pod's are one file here.
-        name = words[-1].rpartition("-")[0]
-        log = next(Path(each["log"]) for each in containers if each["name"] == name)
-        lines = log.read_text(errors="replace").splitlines()[-int(words[words.index("--tail") + 1]) :]
+    if args[0] == "logs":
+        # A real runtime keeps the log of an exited container. Here, all containers of a pod share one log file.
+        name = args[-1].rpartition("-")[0]
+        log = next(Path(entry["log"]) for entry in containers if entry["name"] == name)
+        lines = log.read_text(errors="replace").splitlines()[-int(args[args.index("--tail") + 1]) :]
         print("\n".join(lines), file=sys.stderr)
         return 0
-    if words[:2] == ["stop", "--timeout"]:
+    if args[:2] == ["stop", "--timeout"]:
         for container in containers:
-            if container["id"] in words[3:] and container["running"]:
-                _stop(container, seconds=int(words[2]))
+            if container["id"] in args[3:] and container["running"]:
+                _stop(container, seconds=int(args[2]))
         return 0
-    print(f"unknown command {words[0]}", file=sys.stderr)
+    print(f"unknown command {args[0]}", file=sys.stderr)
     return 1
 
 

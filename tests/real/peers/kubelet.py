@@ -1,18 +1,21 @@
-"""A kubelet for static pods with its runtime, in one process: what lies in the manifests directory runs, what leaves it is ended.
+"""A fake kubelet and container runtime that run the static pods in a manifests directory.
 
     python kubelet.py MANIFESTS_DIRECTORY STATE_DIRECTORY
 
-As the real ones:
-- A manifest that changed is a pod that is ended and started anew. A container that ended is started again: at once, then
-  after pauses that grow, also where its manifest was away meanwhile. Hidden files are passed over.
-- A kubelet that has not reached an API server since its own start ends no pod, and takes up no manifest that changed.
-  What it reached once counts until it is restarted. `api-is-away` in STATE_DIRECTORY keeps it from reaching one.
-- `systemctl restart kubelet` (over systemd.sock, see systemctl.py) makes it forget all this; its containers run on.
-- A kube-apiserver does not heed SIGTERM while it drains connections, and is killed when its grace period is over.
+The fake reproduces this behavior of the real programs:
+- A changed manifest recreates the pod, and a removed manifest stops it. Hidden files are ignored.
+- An exited container restarts immediately the first time, and then with an increasing back-off. Temporarily removing
+  the manifest does not reset the back-off.
+- Until the kubelet has reached an API server for the first time, it stops no pods and ignores changed manifests.
+- `systemctl restart kubelet` (see systemctl.py) resets the kubelet's state. The containers keep running.
+- kube-apiserver ignores SIGTERM while it drains connections, and is killed after its grace period.
 
-STATE_DIRECTORY/containers.json lists what was started, for the stand-in of crictl; NAME.log is a container's log. A number
-of seconds in STATE_DIRECTORY/back-off is the pause before a container is started again. All processes die with this one,
-and it with the test that started it.
+Files in STATE_DIRECTORY:
+- containers.json lists the containers for the fake crictl, and NAME.log is a container's log.
+- If a test creates api-unreachable, the kubelet cannot reach an API server.
+- If a test creates back-off, its content overrides the restart back-off, in seconds.
+
+The containers exit with this process, which exits with the test process.
 """
 
 from __future__ import annotations
@@ -31,15 +34,15 @@ import yaml
 
 from etcd_dr.adapters.programs import start_child
 
-_LOOK_EVERY_SECONDS = 0.05
-_PAUSES_SECONDS = (0.0, 0.5, 1.0)
+_SYNC_INTERVAL_SECONDS = 0.05
+_BACK_OFF_SECONDS = (0.0, 0.5, 1.0)
 _GRACE_SECONDS = 5.0
-_DRAINS = 'trap "" TERM; exec "$0" "$@"'
+_IGNORE_SIGTERM = 'trap "" TERM; exec "$0" "$@"'
 UNIT = "kubelet.service"
 
 
 class Container:
-    """The only container of a static pod, in one of its lives; it runs from the start on."""
+    """One run of a static pod's only container. The constructor starts the process."""
 
     def __init__(self, text: bytes, state: Path, *, number: int) -> None:
         spec = yaml.safe_load(text)["spec"]["containers"][0]
@@ -47,11 +50,11 @@ class Container:
         self.name = str(spec["name"])
         self.number = number
         self.log = state / f"{self.name}.log"
-        self.ended_at: float | None = None
-        self._killed_at: float | None = None
-        command = [str(word) for part in ("command", "args") for word in spec.get(part) or []]
+        self.exited_at: float | None = None
+        self._kill_deadline: float | None = None
+        command = [str(arg) for part in ("command", "args") for arg in spec.get(part) or []]
         if self.name == "kube-apiserver":
-            command = ["sh", "-c", _DRAINS, *command]
+            command = ["sh", "-c", _IGNORE_SIGTERM, *command]
         environment = {entry["name"]: entry["value"] for entry in spec.get("env") or []}
         self._process: subprocess.Popen[bytes] = start_child(
             command, log=self.log, environ={**os.environ, **environment}
@@ -59,22 +62,22 @@ class Container:
 
     @property
     def is_running(self) -> bool:
-        return self.ended_at is None
+        return self.exited_at is None
 
-    def look(self) -> None:
-        """Notice its end, and kill it when its grace period is over."""
+    def sync(self) -> None:
+        """Record the process's exit, or kill the process if its grace period has expired."""
         if self.is_running and self._process.poll() is not None:
-            self.ended_at = time.monotonic()
-        elif self._killed_at is not None and time.monotonic() > self._killed_at:
+            self.exited_at = time.monotonic()
+        elif self._kill_deadline is not None and time.monotonic() > self._kill_deadline:
             self._process.kill()
 
-    def end(self) -> None:
-        """Ask it to end; once, however often this is called."""
-        if self._killed_at is None:
-            self._killed_at = time.monotonic() + _GRACE_SECONDS
+    def terminate(self) -> None:
+        """Send SIGTERM and start the grace period. Further calls have no effect."""
+        if self._kill_deadline is None:
+            self._kill_deadline = time.monotonic() + _GRACE_SECONDS
             self._process.terminate()
 
-    def listed(self) -> dict[str, object]:
+    def to_json(self) -> dict[str, object]:
         return {
             "id": f"{self.name}-{self.number}",
             "name": self.name,
@@ -85,99 +88,103 @@ class Container:
 
 
 class Kubelet:
-    """What it remembers is lost when it is restarted; the containers are the runtime's, the newest of each manifest."""
+    """Runs one container for each manifest. A restart resets all state except the containers."""
 
     def __init__(self, manifests: Path, state: Path) -> None:
-        self._manifests, self._state = manifests, state
+        self._manifests = manifests
+        self._state = state
         self._containers: dict[str, Container] = {}
-        self._turn = threading.Lock()
-        self._told = ""
-        self._forget()
+        self._lock = threading.Lock()
+        self._last_listing = ""
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._has_reached_api = False
         self._known: dict[str, bytes] = {}
-        self._left_over: dict[str, bytes] = {}  # pods that it did not end: nothing else may run under their names
+        self._orphaned: dict[str, bytes] = {}  # pods that were not stopped, and that block their replacements
         self._restarts: dict[bytes, int] = {}
 
     def restart(self) -> None:
-        with self._turn:
-            self._forget()
+        with self._lock:
+            self._reset()
 
-    def look(self) -> None:
-        """Bring what runs closer to what the manifests say."""
-        with self._turn:
-            wanted = _wanted(self._manifests)
-            if not (self._state / "api-is-away").exists():
+    def sync(self) -> None:
+        """Reconcile the containers with the manifests."""
+        with self._lock:
+            desired = _read_manifests(self._manifests)
+            if not (self._state / "api-unreachable").exists():
                 self._has_reached_api = True
-                self._left_over.clear()
+                self._orphaned.clear()
             for file, text in list(self._known.items()):
-                if wanted.get(file) != text:
+                if desired.get(file) != text:
                     del self._known[file]
                     if not self._has_reached_api:
-                        self._left_over.setdefault(file, text)
+                        self._orphaned.setdefault(file, text)
             for file, container in self._containers.items():
-                container.look()
-                if container.is_running and wanted.get(file) != container.text and self._has_reached_api:
-                    container.end()
-            for file, text in wanted.items():
-                if self._left_over.get(file, text) == text:
-                    self._left_over.pop(file, None)
+                container.sync()
+                if container.is_running and desired.get(file) != container.text and self._has_reached_api:
+                    container.terminate()
+            for file, text in desired.items():
+                if self._orphaned.get(file, text) == text:
+                    self._orphaned.pop(file, None)
                     self._known[file] = text
                     self._keep_running(file, text)
-            self._tell()
+            self._write_listing()
 
     def _keep_running(self, file: str, text: bytes) -> None:
         last = self._containers.get(file)
         if last is not None and last.is_running:
             return
         restarts = self._restarts.get(text, 0)
-        if last is not None and last.text == text and last.ended_at is not None:
-            if time.monotonic() < last.ended_at + self._pause(restarts):
+        if last is not None and last.text == text and last.exited_at is not None:
+            if time.monotonic() < last.exited_at + self._back_off_seconds(restarts):
                 return
             self._restarts[text] = restarts + 1
         try:
             self._containers[file] = Container(text, self._state, number=last.number + 1 if last is not None else 1)
         except (yaml.YAMLError, KeyError, TypeError):
-            return  # a manifest that cannot be parsed runs nothing
+            return  # ignore an invalid manifest
 
-    def _pause(self, restarts: int) -> float:
+    def _back_off_seconds(self, restarts: int) -> float:
         back_off = self._state / "back-off"
         if restarts and back_off.exists():
             return float(back_off.read_text())
-        return _PAUSES_SECONDS[min(restarts, len(_PAUSES_SECONDS) - 1)]
+        return _BACK_OFF_SECONDS[min(restarts, len(_BACK_OFF_SECONDS) - 1)]
 
-    def _tell(self) -> None:
-        listed = json.dumps([container.listed() for container in self._containers.values()])
-        if listed != self._told:
+    def _write_listing(self) -> None:
+        listing = json.dumps([container.to_json() for container in self._containers.values()])
+        if listing != self._last_listing:
             part = self._state / "containers.json.part"
-            part.write_text(listed)
+            part.write_text(listing)
             part.replace(self._state / "containers.json")
-            self._told = listed
+            self._last_listing = listing
 
-    def answer(self, words: list[str]) -> tuple[int, str]:
-        """Answer `systemctl`, which knows one unit here."""
-        is_ours = UNIT in words
-        if words[1] == "restart" and is_ours:
+    def handle_command(self, args: list[str]) -> tuple[int, str]:
+        """Handle a `systemctl` command. The kubelet is the only unit."""
+        is_kubelet = UNIT in args
+        if args[1] == "restart" and is_kubelet:
             self.restart()
             return 0, ""
-        if words[1] != "show":
-            return 5, f"Unit {words[-1]} not found.\n"
-        said = {"LoadState": "loaded" if is_ours else "not-found", "ActiveState": "active" if is_ours else "inactive"}
-        wanted = words[words.index("-p") + 1].split(",")
-        shown = [(name, said[name]) for name in wanted if name in said]
-        return 0, "".join(f"{value}\n" if "--value" in words else f"{name}={value}\n" for name, value in shown)
+        if args[1] != "show":
+            return 5, f"Unit {args[-1]} not found.\n"
+        properties = {
+            "LoadState": "loaded" if is_kubelet else "not-found",
+            "ActiveState": "active" if is_kubelet else "inactive",
+        }
+        requested = args[args.index("-p") + 1].split(",")
+        shown = [(name, properties[name]) for name in requested if name in properties]
+        return 0, "".join(f"{value}\n" if "--value" in args else f"{name}={value}\n" for name, value in shown)
 
 
-def _wanted(manifests: Path) -> dict[str, bytes]:
-    found = {}
+def _read_manifests(manifests: Path) -> dict[str, bytes]:
+    contents = {}
     for path in sorted(manifests.iterdir()):
         if path.suffix == ".yaml" and not path.name.startswith("."):
             try:
-                found[path.name] = path.read_bytes()
+                contents[path.name] = path.read_bytes()
             except FileNotFoundError:
                 continue
-    return found
+    return contents
 
 
 def main(manifests: Path, state: Path) -> None:
@@ -185,15 +192,15 @@ def main(manifests: Path, state: Path) -> None:
 
     class Handler(socketserver.StreamRequestHandler):
         def handle(self) -> None:
-            answer = kubelet.answer(json.loads(self.rfile.readline()))
-            self.wfile.write(json.dumps(answer).encode() + b"\n")
+            response = kubelet.handle_command(json.loads(self.rfile.readline()))
+            self.wfile.write(json.dumps(response).encode() + b"\n")
 
     with socketserver.ThreadingUnixStreamServer(str(state / "systemd.sock"), Handler) as server:
         server.daemon_threads = True
         threading.Thread(target=server.serve_forever, daemon=True).start()
         while True:
-            kubelet.look()
-            time.sleep(_LOOK_EVERY_SECONDS)
+            kubelet.sync()
+            time.sleep(_SYNC_INTERVAL_SECONDS)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""The client side of our systemd, behind `systemctl` and `journalctl` on a node's PATH: asks over its socket.
+"""A fake `systemctl` and `journalctl`, which forward their arguments to the fake systemd or kubelet.
 
-    python -I -S systemctl.py SOCKET systemctl WORD...
+    python -I -S systemctl.py SOCKET systemctl ARG...
 
-Standard library only, and little of it: a driver asks often.
+The adapters call this script often, so it imports only a few standard modules.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ import sys
 
 
 def ask(path: str, words: list[str]) -> tuple[int, str]:
-    """Return the exit status and what is printed."""
+    """Send a command to the socket, and return its exit status and output."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(path)
         connection.sendall(json.dumps(words).encode() + b"\n")
-        with connection.makefile() as answer:
-            status, text = json.loads(answer.readline())
+        with connection.makefile() as response:
+            status, text = json.loads(response.readline())
     return int(status), str(text)
 
 
 if __name__ == "__main__":
-    exit_status, said = ask(sys.argv[1], sys.argv[2:])
-    (sys.stderr if exit_status else sys.stdout).write(said)
+    exit_status, output = ask(sys.argv[1], sys.argv[2:])
+    (sys.stderr if exit_status else sys.stdout).write(output)
     raise SystemExit(exit_status)

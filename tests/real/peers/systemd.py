@@ -1,13 +1,15 @@
-"""A systemd for a few units, in one process, and what answers `systemctl` and `journalctl` over a socket.
+"""A fake systemd that runs a few units and serves `systemctl` and `journalctl` requests on a socket.
 
     python systemd.py UNITS_DIRECTORY STATE_DIRECTORY
 
-As the real one:
-- Unit files and drop-ins count as they were at the start or at the last daemon-reload, not as they are on the disk.
-- An assertion that does not hold fails the start and leaves the unit down; `stop` ends automatic restarts.
-- `show` expands specifiers and no variables; in a command `$NAME` is several words, `${NAME}` is one, `%%` is a
-  percent sign. Environment files win over Environment=, later ones over earlier ones.
-Its children die with it, and it with the test that started it.
+The fake reproduces this behavior of the real systemd:
+- Changes to unit files and drop-ins take effect only after `daemon-reload`.
+- A failed assertion prevents the unit from starting. `stop` disables automatic restarts.
+- `show` expands specifiers, but not variables.
+- In a command, `$NAME` is split into arguments, `${NAME}` is one argument, and `%%` is a percent sign.
+- Environment files override Environment=, and later files override earlier files.
+
+The units exit with this process, which exits with the test process.
 """
 
 from __future__ import annotations
@@ -40,12 +42,12 @@ class Unit:
         self.log = state / f"{name}.log"
         self.lines: dict[str, list[str]] = {}
         self.state = "inactive"
-        self.is_wanted = False
+        self.should_run = False
         self.process: subprocess.Popen[bytes] | None = None
-        self._begins = threading.Lock()  # by hand and by itself at once would be two processes, one of them nobody's
+        self._start_lock = threading.Lock()  # a manual start that races with a restart would leak a process
 
     def load(self, directory: Path) -> None:
-        """Read the files anew; until then the old lines count, for restarts as well."""
+        """Read the unit file and its drop-ins. Until the next call, all starts and restarts use these settings."""
         file = directory / self.name
         lines: dict[str, list[str]] = {}
         if not file.is_file():
@@ -71,36 +73,36 @@ class Unit:
         return (self.lines.get(key) or [""])[-1]
 
     def environment(self) -> dict[str, str]:
-        found: dict[str, str] = {}
+        variables: dict[str, str] = {}
         for line in self.lines.get("Environment", []):
-            for word in shlex.split(line):
-                name, _, value = word.partition("=")
-                found[name] = value
+            for arg in shlex.split(line):
+                name, _, value = arg.partition("=")
+                variables[name] = value
         for entry in self.lines.get("EnvironmentFile", []):
             path = Path(entry.removeprefix("-"))
             if path.is_file():
                 for line in path.read_text().splitlines():
                     name, equals, value = line.partition("=")
                     if equals and not name.startswith("#"):
-                        found[name.strip()] = value.strip().strip('"')
-        return found
+                        variables[name.strip()] = value.strip().strip('"')
+        return variables
 
     def command(self) -> list[str]:
         environment = self.environment()
-        words: list[str] = []
-        for word in shlex.split(self.last("ExecStart")):
-            whole = re.fullmatch(r"\$(\w+)", word)
-            if whole:
-                words += shlex.split(environment.get(whole[1], ""))
+        args: list[str] = []
+        for arg in shlex.split(self.last("ExecStart")):
+            variable = re.fullmatch(r"\$(\w+)", arg)
+            if variable:
+                args += shlex.split(environment.get(variable[1], ""))
             else:
-                put_in = re.sub(r"\$\{(\w+)\}", lambda at: environment.get(at[1], ""), word)
-                words.append(put_in.replace("$$", "$").replace("%%", "%"))
-        return words
+                expanded = re.sub(r"\$\{(\w+)\}", lambda match: environment.get(match[1], ""), arg)
+                args.append(expanded.replace("$$", "$").replace("%%", "%"))
+        return args
 
-    def start(self, *, again: bool = False) -> None:
-        """Start it unless it runs; `again` only if nobody has stopped it since it ended."""
-        with self._begins:
-            if not self.main_pid and (self.is_wanted or not again):
+    def start(self, *, is_restart: bool = False) -> None:
+        """Start the unit if it is not running. An automatic restart is skipped if the unit has been stopped."""
+        with self._start_lock:
+            if not self.main_pid and (self.should_run or not is_restart):
                 self._start()
 
     def _start(self) -> None:
@@ -109,17 +111,18 @@ class Unit:
                 with self.log.open("a") as log:
                     log.write(f"Starting requested but asserts failed: {path}\n")
                 return
-        self.is_wanted, self.state = True, "active"
+        self.should_run = True
+        self.state = "active"
         environ = {"PATH": os.environ.get("PATH", ""), **self.environment()}
         command = self.command()
         process = start_child(command, log=self.log, environ=environ)
         while process.poll() is None and command_line(process.pid)[:1] != (command[0],):
-            time.sleep(0.005)  # until then it is the starter's helper, and no main process
+            time.sleep(0.005)  # wait until start_child's wrapper has executed the program
         self.process = process
 
     def stop(self) -> None:
-        with self._begins:
-            self.is_wanted = False
+        with self._start_lock:
+            self.should_run = False
         if self.process is not None and self.main_pid:
             self.state = "deactivating"
             self.process.terminate()
@@ -130,31 +133,33 @@ class Unit:
                 self.process.wait()
         self.state = "inactive"
 
-    def look_after(self) -> None:
-        """Notice an end, and start again where the unit says so."""
-        with self._begins:
-            if not self.is_wanted or self.main_pid or self.process is None:
+    def supervise(self) -> None:
+        """If the process has exited, apply the unit's restart policy."""
+        with self._start_lock:
+            if not self.should_run or self.main_pid or self.process is None:
                 return
             if self.last("Restart") not in ("always", "on-failure"):
-                self.is_wanted, self.state = False, "failed" if self.process.returncode else "inactive"
+                self.should_run = False
+                self.state = "failed" if self.process.returncode else "inactive"
                 return
             self.state = "activating"
         time.sleep(_RESTART_SECONDS)
-        self.start(again=True)
+        self.start(is_restart=True)
 
 
 def _as_journal(lines: Iterable[str], *, program: str) -> Iterator[str]:
-    """Yield lines as `journalctl -o short-iso` prints them. When they came is not noted here: etcd's own time says it."""
-    came = time.strftime("%Y-%m-%dT%H:%M:%S+0000", time.gmtime())
+    """Format log lines like `journalctl -o short-iso`, with the timestamps from etcd's own log entries."""
+    timestamp = time.strftime("%Y-%m-%dT%H:%M:%S+0000", time.gmtime())
     for line in lines:
-        told = re.search(r'"ts":"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)[.\d]*(Z|[+-]\d{4})"', line)
-        came = f"{told[1]}{told[2].replace('Z', '+0000')}" if told else came
-        yield f"{came} node {program}[1]: {line}\n"
+        match = re.search(r'"ts":"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)[.\d]*(Z|[+-]\d{4})"', line)
+        timestamp = f"{match[1]}{match[2].replace('Z', '+0000')}" if match else timestamp
+        yield f"{timestamp} node {program}[1]: {line}\n"
 
 
 class Manager:
     def __init__(self, directory: Path, state: Path) -> None:
-        self._directory, self._state = directory, state
+        self._directory = directory
+        self._state = state
         self._units: dict[str, Unit] = {}
         self.reload()
 
@@ -163,15 +168,15 @@ class Manager:
             unit = self._units.setdefault(file.name, Unit(file.name, self._state))
             unit.load(self._directory)
 
-    def look_after_all(self) -> None:
+    def supervise_units(self) -> None:
         while True:
             for unit in list(self._units.values()):
-                unit.look_after()
+                unit.supervise()
             time.sleep(0.05)
 
-    def answer(self, words: list[str]) -> tuple[int, str]:
-        program, *rest = words
-        names = [word for word in rest if word.endswith(".service")]
+    def handle_command(self, args: list[str]) -> tuple[int, str]:
+        program, *rest = args
+        names = [arg for arg in rest if arg.endswith(".service")]
         if program == "journalctl":
             unit = self._units.get(names[0])
             count = int(rest[rest.index("-n") + 1])
@@ -196,20 +201,20 @@ class Manager:
         if verb == "reset-failed":
             unit.state = "inactive" if unit.state == "failed" else unit.state
             return 0, ""
-        work = {"start": unit.start, "stop": unit.stop}[verb]
+        action = {"start": unit.start, "stop": unit.stop}[verb]
         if "--no-block" in rest:
-            threading.Thread(target=work, daemon=True).start()
+            threading.Thread(target=action, daemon=True).start()
         else:
-            work()
+            action()
         return 0, ""
 
-    def _show(self, unit: Unit | None, words: list[str]) -> str:
-        wanted = words[words.index("-p") + 1].split(",")
-        said: dict[str, list[str]] = {"LoadState": ["not-found"], "ActiveState": ["inactive"], "MainPID": ["0"]}
+    def _show(self, unit: Unit | None, args: list[str]) -> str:
+        requested = args[args.index("-p") + 1].split(",")
+        properties: dict[str, list[str]] = {"LoadState": ["not-found"], "ActiveState": ["inactive"], "MainPID": ["0"]}
         if unit is not None:
             command = " ".join(shlex.split(unit.last("ExecStart").replace("$$", "$").replace("%%", "%")))
             program = command.partition(" ")[0]
-            said = {
+            properties = {
                 "LoadState": ["loaded"],
                 "ActiveState": [unit.state],
                 "MainPID": [str(unit.main_pid)],
@@ -223,18 +228,18 @@ class Manager:
                     for entry in unit.lines.get("EnvironmentFile", [])
                 ],
             }
-        if "--value" in words:
-            return "".join(f"{value}\n" for name in wanted for value in said.get(name, []))
-        return "".join(f"{name}={value}\n" for name in wanted for value in said.get(name, []))
+        if "--value" in args:
+            return "".join(f"{value}\n" for name in requested for value in properties.get(name, []))
+        return "".join(f"{name}={value}\n" for name in requested for value in properties.get(name, []))
 
 
 def serve(directory: Path, state: Path) -> None:
     manager = Manager(directory, state)
-    threading.Thread(target=manager.look_after_all, daemon=True).start()
+    threading.Thread(target=manager.supervise_units, daemon=True).start()
 
     class Handler(socketserver.StreamRequestHandler):
         def handle(self) -> None:
-            status, text = manager.answer(json.loads(self.rfile.readline()))
+            status, text = manager.handle_command(json.loads(self.rfile.readline()))
             self.wfile.write(json.dumps([status, text]).encode() + b"\n")
 
     with socketserver.ThreadingUnixStreamServer(str(state / "systemd.sock"), Handler) as server:

@@ -1,0 +1,128 @@
+"""Point-in-time recovery of a real cluster from the change log that the operator records."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from etcd_dr.domain.recovery.journal import parse_plan_file
+from etcd_dr.workflows.changes.read import read_change_log
+from fakes.until import until
+from real.operator_process import OperatorUnderTest
+from real.peers.etcd_tools import StockTools
+from real.peers.local_cluster import LocalCluster
+from real.recovery_rig import RecoveryRig
+
+_PREFIX = "/registry/configmaps/shop/"
+
+
+@pytest.fixture
+def driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
+    """One member, and a snapshot."""
+    with RecoveryRig(fresh_cluster(size=1), tmp_path) as driver:
+        driver.fill_and_save()
+        yield driver
+
+
+@pytest.fixture
+def recorder(driver: RecoveryRig, tmp_path: Path) -> Iterator[OperatorUnderTest]:
+    """An operator process that records all changes since the snapshot."""
+    directory = tmp_path / "operator"
+    directory.mkdir()
+    cluster = {**driver.document["clusters"][0], "changes": {"enabled": True, "interval": "1s"}}
+    settings = {"scratch_dir": str(directory), "operator": {"listen": "127.0.0.1:0"}, "page": {"enabled": False}}
+    recorder = OperatorUnderTest(directory, {**driver.document, "clusters": [cluster], **settings})
+    yield recorder
+    recorder.stop()
+
+
+def write_and_record(driver: RecoveryRig, recorder: OperatorUnderTest, *names: str) -> int:
+    """Write these keys, wait until the stored change log contains them, and return the last revision."""
+    with driver.cluster.gateway() as gateway:
+        revision = max(gateway.put_through((_PREFIX + name).encode(), name.encode()) for name in names)
+
+    def is_recorded() -> bool:
+        return any(span.last >= revision for span in read_change_log(driver.snapshots.archive).spans)
+
+    recorder.wait_for(is_recorded, f"revision {revision} in the change log")
+    return revision
+
+
+def wait_for_next_second() -> datetime:
+    """Wait until the next second starts, and return that time. --at has a resolution of one second."""
+    next_second = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=1)
+    until(lambda: datetime.now(UTC) >= next_second)
+    return next_second
+
+
+def read_hash(driver: RecoveryRig, revision: int) -> int:
+    return driver.query(
+        driver.cluster.endpoints[0], lambda member: member.hash_kv(revision=revision, deadline=20.0).hash
+    )
+
+
+def read_value(driver: RecoveryRig, name: str) -> str:
+    tools = StockTools(driver.cluster.binaries)
+    return tools.etcdctl(driver.cluster, "get", _PREFIX + name, "--print-value-only").strip()
+
+
+@pytest.mark.quick
+def test_change_log_recovers_the_latest_writes_and_then_reverts_a_mistake(
+    driver: RecoveryRig, recorder: OperatorUnderTest
+) -> None:
+    last_revision = write_and_record(driver, recorder, "settings", "prices")
+    original_hash = read_hash(driver, last_revision)
+    driver.wipe("m1")
+    printed_flag = re.search(r"etcd-dr recover run (--at \S+)", driver.cli("recover", "plan").out)
+    assert printed_flag is not None
+    plan_with_flag = json.loads(driver.plan(*printed_flag[1].split()).read_text())
+
+    plan, result = driver.recover()
+
+    assert plan["chosen"]["moment"]["revision"] == last_revision
+    assert plan_with_flag["chosen"]["moment"]["revision"] == last_revision
+    assert "All earlier writes are restored" in plan["chosen"]["loss"]["text"]
+    [fetch_facts] = driver.step_facts(parse_plan_file(json.dumps(plan).encode(), subject="plan"), "fetch-snapshot")
+    assert fetch_facts["hash"] == original_hash
+    assert result["report"]["verification"]["is_as_predicted"] is True
+    assert result["report"]["real_loss_revisions"] is None
+    assert read_value(driver, "prices") == "prices"
+
+    write_and_record(driver, recorder, "right")
+    before_mistake = wait_for_next_second()
+    wait_for_next_second()
+    write_and_record(driver, recorder, "mistake")
+    child = driver.spawn("recover", "run", "--at", f"{before_mistake:%Y-%m-%dT%H:%M:%SZ}")
+    child.answer("Choose a method", "")
+    child.answer("Continue with --roll-back", "yes")
+    child.expect(r"configmaps in shop: 1 will be deleted\s+\(mistake\)")
+    child.sendline(child.confirmation())
+
+    assert child.status_after("prod is recovered and verified") == 0
+    assert read_value(driver, "right") == "right"
+    assert read_value(driver, "mistake") == ""
+
+
+def test_restore_command_uses_the_change_log(driver: RecoveryRig, recorder: OperatorUnderTest) -> None:
+    write_and_record(driver, recorder, "right")
+    before_mistake = wait_for_next_second()
+    wait_for_next_second()
+    write_and_record(driver, recorder, "mistake")
+
+    to_time = driver.cli("restore", "--at", f"{before_mistake:%Y-%m-%dT%H:%M:%SZ}", "--roll-back", "--yes")
+
+    assert to_time.status == 0, to_time.err
+    assert read_value(driver, "right") == "right"
+    assert read_value(driver, "mistake") == ""
+
+    write_and_record(driver, recorder, "latest")
+    driver.wipe("m1")
+    to_latest = driver.cli("restore", "--yes")
+
+    assert to_latest.status == 0, to_latest.err
+    assert read_value(driver, "latest") == "latest"
