@@ -1,6 +1,6 @@
 """Runs the recommended recovery on real members, and compares the predicted data loss with the actual loss.
 
-tests/scenarios/test_recovery_advice.py covers the same failures with fakes.
+tests/scenarios/planning covers the same failures with fakes.
 """
 
 from __future__ import annotations
