@@ -1,4 +1,4 @@
-"""The command pointed at a real cluster and a directory store."""
+"""Builds command lines that use a real cluster and a directory store."""
 
 from __future__ import annotations
 
@@ -41,13 +41,14 @@ def command_line(cluster: LocalCluster, directory: Path) -> CommandLine:
     )
 
 
-def healthy(cli: CommandLine, *words: str) -> Done:
-    """Return the first look of `health` that is all right, or the last one in time."""
-    return settled(lambda: cli("health", *words), lambda done: done.status == 0)
+def healthy(cli: CommandLine, *arguments: str) -> Done:
+    """Poll `etcd-dr health` until it succeeds. On a timeout, return the last result."""
+    return settled(lambda: cli("health", *arguments), lambda result: result.status == 0)
 
 
 def assert_is_clear(done: Done, *, status: int, code: str) -> None:
-    """Assert that a command ended with this error of ours, and said what to do."""
-    assert (done.status, done.error["code"]) == (status, code), done.err
+    """Assert that a command failed with this error, with a hint and without a traceback."""
+    assert done.status == status, done.err
+    assert done.error["code"] == code
     assert done.error["next_step"]
     assert "Traceback" not in done.err

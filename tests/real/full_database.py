@@ -1,4 +1,4 @@
-"""Fills an etcd up to its quota, and takes nothing else for a full quota."""
+"""Helps tests fill an etcd database up to its quota."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from real.peers.local_cluster import EtcdGateway
 
 
 def has_room(gateway: EtcdGateway, key: bytes, value: bytes) -> bool:
-    """Write one key; tell whether there was room for it (rpctypes, error.go: "database space exceeded")."""
+    """Write a key. Return False if etcd reports "database space exceeded" (rpctypes/error.go)."""
     try:
         gateway.put_through(key, value)
-    except EtcdError as refusal:
-        if "space exceeded" not in refusal.message:
+    except EtcdError as error:
+        if "space exceeded" not in error.message:
             raise
         return False
     return True

@@ -1,8 +1,7 @@
-"""What tests of `etcd-dr objects` share: the command beside a real cluster, a restore, and a comparison.
+"""Helpers for tests of `etcd-dr objects` against a real API server.
 
-- The command looks again 20 s after it has created something. One test sees that; the others call its workflows with a
-  pause of their own (`bring_back`), in which they can also let the world move on.
-- `unlike` shows what differs between a namespace then and now, whatever uids its objects have.
+The restore command checks its objects again 20 s after creating them. One test covers that check. The other tests avoid
+the wait by calling the workflows through `run_restore`.
 """
 
 from __future__ import annotations
@@ -41,18 +40,21 @@ from real.etcd_command_line import etcdctl_environment
 from real.peers.kube_apiserver import KubeApiserver
 
 Objects = Mapping[tuple[str, str], KubernetesObject]
-"""As `shop_objects` has them."""
+"""Objects by resource and name, as returned by `shop_objects`."""
+
+ENTIRE_OBJECT = ""
+"""The field path that `diff_objects` reports for an object that exists on only one side."""
 
 
 def command_for(server: KubeApiserver, directory: Path, *, kubeconfig: Path | None = None) -> CommandLine:
-    """Return a command line beside a cluster, without a store: with etcdctl's environment and a person's kubeconfig."""
-    person = {"KUBECONFIG": str(kubeconfig or server.admin_kubeconfig)}
-    return CommandLine(directory, {**etcdctl_environment(server.etcd), **person})
+    """Return a command line with etcdctl's environment and a kubeconfig, but without a store."""
+    environment = {"KUBECONFIG": str(kubeconfig or server.admin_kubeconfig)}
+    return CommandLine(directory, {**etcdctl_environment(server.etcd), **environment})
 
 
 @contextmanager
 def administrator(server: KubeApiserver) -> Iterator[KubernetesApi]:
-    """Lend a client that may do everything."""
+    """Yield a client with cluster-admin permissions."""
     api = open_api(kubeconfig=server.admin_kubeconfig)
     try:
         yield api
@@ -60,89 +62,97 @@ def administrator(server: KubeApiserver) -> Iterator[KubernetesApi]:
         api.close()
 
 
-def bring_back(
+def run_restore(
     server: KubeApiserver,
-    wanted: ObjectSelector,
+    selector: ObjectSelector,
     *,
     file: Path | None = None,
-    open_value: DecryptValue = no_decryption,
-    terms: ObjectRestoreOptions | None = None,
+    decrypt: DecryptValue = no_decryption,
+    options: ObjectRestoreOptions | None = None,
     kubeconfig: Path | None = None,
     pause: Callable[[float], None] = lambda _: None,
-    tell: Callable[[str], object] = lambda _: None,
+    report: Callable[[str], object] = lambda _: None,
 ) -> tuple[ObjectRestoreResult, ...]:
-    """Do what `restore --before-deletion --yes` does, or `--from FILE`, without the second look and its wait."""
-    with ExitStack() as opened:
+    """Restore as `--before-deletion` or `--from FILE` does, but without the delayed second check."""
+    with ExitStack() as stack:
         objects = KubernetesObjects(open_api(kubeconfig=kubeconfig or server.admin_kubeconfig))
-        opened.callback(objects.close)
+        stack.callback(objects.close)
         if file is not None:
-            found = find_live(ObjectDatabase(opened.enter_context(open_versions(file)), open_value), wanted)
+            selected = find_live(ObjectDatabase(stack.enter_context(open_versions(file)), decrypt), selector)
         else:
             etcd = GrpcEtcdConnector(etcd_section(server.etcd.endpoints, server.etcd.client_tls), clock=SystemClock())
             with etcd.history(server.etcd.endpoints[0], deadline=60) as history:
-                found = find_deleted(ObjectHistory(history), wanted)
-        plan = plan_restore(found, server=objects, options=terms or ObjectRestoreOptions())
-        return restore_objects(plan, ports=ObjectRestorePorts(objects, pause, fake_context(clock=SystemClock()), tell))
+                selected = find_deleted(ObjectHistory(history), selector)
+        plan = plan_restore(selected, server=objects, options=options or ObjectRestoreOptions())
+        ports = ObjectRestorePorts(objects, pause, fake_context(clock=SystemClock()), report)
+        return restore_objects(plan, ports=ports)
 
 
 def outcomes(results: Iterable[ObjectRestoreResult]) -> dict[str, ObjectOutcome]:
-    """Return what became of each object, by KIND/NAME."""
-    return {str(each.planned.identity): each.outcome for each in results}
+    """Return each object's outcome by KIND/NAME."""
+    return {str(result.planned.identity): result.outcome for result in results}
 
 
-_ANEW = re.compile(r"pods |endpointslices\.|secrets \S+-token-\w{5}$")
-_OF_NOW = re.compile(r"endpoints\.kubernetes\.io/last-change-|autoscaling\.alpha\.kubernetes\.io/")
-"""What controllers note in annotations about this minute."""
-_OF_A_LIFE = ("creationTimestamp", "generation", "resourceVersion", "selfLink", "uid")
+_HAS_GENERATED_NAME = re.compile(r"pods |endpointslices\.|secrets \S+-token-\w{5}$")
+_VOLATILE_ANNOTATION = re.compile(r"endpoints\.kubernetes\.io/last-change-|autoscaling\.alpha\.kubernetes\.io/")
+"""Annotations in which controllers record the current state."""
+_SERVER_ASSIGNED_METADATA = ("creationTimestamp", "generation", "resourceVersion", "selfLink", "uid")
 
 
-def unlike(before: Objects, after: Objects) -> dict[str, Any]:
-    """Return what differs, by KIND NAME: a missing object, or its fields then and now.
+def diff_objects(before: Objects, after: Objects) -> dict[str, Any]:
+    """Return the differences, such as `{"secrets web": {".data.token": (old, new)}}`.
 
-    What has a name of its own in each life (pods, slices, tokens) is only counted. Status and what the server gives
-    each life are left out. A uid counts as the name of its object, so owners are the same where they lead to the same.
+    Objects with generated names (pods, EndpointSlices and tokens) are only counted, as in "pods of web". The status and
+    server-assigned metadata are ignored. UIDs are replaced by names, so that owner references can be compared.
     """
-    then, now = _comparable(before), _comparable(after)
-    return {name: _fields(then.get(name), now.get(name)) for name in {**then, **now} if then.get(name) != now.get(name)}
+    old = _normalize(before)
+    new = _normalize(after)
+    return {
+        name: _diff_fields(old.get(name), new.get(name)) for name in {**old, **new} if old.get(name) != new.get(name)
+    }
 
 
-def _comparable(objects: Objects) -> dict[str, Any]:
-    names = {each["metadata"]["uid"]: f"{kind} {name}" for (kind, name), each in objects.items()}
+def _normalize(objects: Objects) -> dict[str, Any]:
+    names = {item["metadata"]["uid"]: f"{kind} {name}" for (kind, name), item in objects.items()}
     uids = re.compile("|".join(names) or "$^")
-    found: dict[str, Any] = {}
-    counted: Counter[str] = Counter()
-    for (kind, name), each in objects.items():
+    normalized: dict[str, Any] = {}
+    counts: Counter[str] = Counter()
+    for (kind, name), item in objects.items():
         label = f"{kind} {name}"
-        if _ANEW.match(label):
-            several = f"{kind} of {_maker(each)}"
-            # The controller of slices may make two in a hurry, and needs one.
-            counted[several] = 1 if kind.startswith("endpointslices") else counted[several] + 1
+        if _HAS_GENERATED_NAME.match(label):
+            group = f"{kind} of {_owner_name(item)}"
+            # The controller sometimes creates a redundant second EndpointSlice.
+            counts[group] = 1 if kind.startswith("endpointslices") else counts[group] + 1
             continue
-        metadata = {key: value for key, value in each["metadata"].items() if key not in _OF_A_LIFE}
-        metadata["managedFields"] = _managers(each)
-        notes = metadata.pop("annotations", {})
-        metadata["annotations"] = {name: said for name, said in notes.items() if not _OF_NOW.match(name)}
-        text = json.dumps({**each, "metadata": metadata, "status": None})
-        found[label] = json.loads(uids.sub(lambda uid: names[uid[0]], text))
-    return found | dict(counted)
+        metadata = {key: value for key, value in item["metadata"].items() if key not in _SERVER_ASSIGNED_METADATA}
+        metadata["managedFields"] = _managed_fields(item)
+        annotations = metadata.pop("annotations", {})
+        metadata["annotations"] = {
+            name: value for name, value in annotations.items() if not _VOLATILE_ANNOTATION.match(name)
+        }
+        text = json.dumps({**item, "metadata": metadata, "status": None})
+        normalized[label] = json.loads(uids.sub(lambda uid: names[uid[0]], text))
+    return normalized | dict(counts)
 
 
-def _maker(found: KubernetesObject) -> str:
-    owners = found["metadata"].get("ownerReferences") or [{}]
+def _owner_name(item: KubernetesObject) -> str:
+    owners = item["metadata"].get("ownerReferences") or [{}]
     return str(
-        owners[0].get("name") or found["metadata"].get("annotations", {}).get("kubernetes.io/service-account.name")
+        owners[0].get("name") or item["metadata"].get("annotations", {}).get("kubernetes.io/service-account.name")
     )
 
 
-def _managers(found: KubernetesObject) -> dict[str, Any]:
-    """Return who set which fields, but for controllers, who write their own anew."""
-    said = found["metadata"].get("managedFields") or []
-    return {each["manager"]: each["fieldsV1"] for each in said if each["manager"] != "kube-controller-manager"}
+def _managed_fields(item: KubernetesObject) -> dict[str, Any]:
+    """Return the fields of each manager, except for the controllers, which write their fields again."""
+    entries = item["metadata"].get("managedFields") or []
+    return {entry["manager"]: entry["fieldsV1"] for entry in entries if entry["manager"] != "kube-controller-manager"}
 
 
-def _fields(then: Any, now: Any, path: str = "") -> Any:
-    if isinstance(then, dict) and isinstance(now, dict):
-        names = [name for name in {**then, **now} if then.get(name) != now.get(name)]
-        found = [_fields(then.get(name), now.get(name), f"{path}.{name}") for name in names]
-        return {key: value for each in found for key, value in each.items()}
-    return {path: (then, now)}
+def _diff_fields(old: Any, new: Any, path: str = ENTIRE_OBJECT) -> dict[str, tuple[Any, Any]]:
+    if not (isinstance(old, dict) and isinstance(new, dict)):
+        return {path: (old, new)}
+    differences = {}
+    for name in old | new:
+        if old.get(name) != new.get(name):
+            differences |= _diff_fields(old.get(name), new.get(name), f"{path}.{name}")
+    return differences

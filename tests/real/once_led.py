@@ -1,4 +1,4 @@
-"""Asks etcd again what an election cut off, as etcd's own clients do."""
+"""Retries requests that a leader election interrupts, as etcd's own clients do."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from typing import TypeVar
 
 from etcd_dr.errors import MemberTimeout, MemberUnreachable
 
-Answer = TypeVar("Answer")
+Response = TypeVar("Response")
 
-_SECONDS = 60.0
-_BETWEEN_TRIES_SECONDS = 0.05
+_TIMEOUT_SECONDS = 60.0
+_RETRY_INTERVAL_SECONDS = 0.05
 
 
-def once_led(ask: Callable[[], Answer]) -> Answer:
-    """Return the answer to a question, asked again for as long as an election may last on a busy machine.
+def once_led(send: Callable[[], Response]) -> Response:
+    """Send a request, and retry it for as long as an election can take on a busy machine.
 
-    A change that was cut off may have been made: `ask` may be one only where making it twice is the same.
+    The request must be idempotent, because an interrupted write may have been applied.
     """
-    ends = time.monotonic() + _SECONDS
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
     while True:
         try:
-            return ask()
+            return send()
         except (MemberTimeout, MemberUnreachable):
-            if time.monotonic() >= ends:
+            if time.monotonic() >= deadline:
                 raise
-            time.sleep(_BETWEEN_TRIES_SECONDS)
+            time.sleep(_RETRY_INTERVAL_SECONDS)

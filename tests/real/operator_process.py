@@ -1,4 +1,4 @@
-"""The operator as a process of its own, with its log and its answers over HTTP."""
+"""Runs the operator as a child process, and reads its log and HTTP endpoints."""
 
 from __future__ import annotations
 
@@ -20,17 +20,20 @@ from real.peers.tcp_proxy import TcpProxy
 from real.quiet_cron import cron_of_half_a_day_ago
 
 DEADLINE_SECONDS = 60
-STALLS_AFTER = 1_500_000
+STALL_AFTER_BYTES = 1_500_000
 
 
-def operator_settings(cluster: LocalCluster, directory: Path, *, endpoint: str = "", **prod: object) -> dict[str, Any]:
-    """Return a configuration of the cluster `prod`, with a store in the directory and no slot while a test runs."""
+def operator_settings(
+    cluster: LocalCluster, directory: Path, *, endpoint: str = "", **cluster_settings: object
+) -> dict[str, Any]:
+    """Return a configuration for the cluster `prod` with a directory store. No slot becomes due during a test."""
     (directory / "store").mkdir(exist_ok=True)
-    tls, endpoints = cluster.client_tls, [endpoint] if endpoint else list(cluster.endpoints)
+    tls = cluster.client_tls
+    endpoints = [endpoint] if endpoint else list(cluster.endpoints)
     etcd = {"endpoints": endpoints, "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
-    usual = {"schedule": {"cron": cron_of_half_a_day_ago()}, "health": {"interval": "1s"}}
+    defaults = {"schedule": {"cron": cron_of_half_a_day_ago()}, "health": {"interval": "1s"}}
     return {
-        "clusters": [{"name": "prod", "etcd": etcd, "store": "main", **usual, **prod}],
+        "clusters": [{"name": "prod", "etcd": etcd, "store": "main", **defaults, **cluster_settings}],
         "stores": [{"name": "main", "directory": {"path": str(directory / "store")}}],
         "encryption": {"enabled": False},
         "scratch_dir": str(directory),
@@ -39,18 +42,18 @@ def operator_settings(cluster: LocalCluster, directory: Path, *, endpoint: str =
     }
 
 
-def stalling(cluster: LocalCluster, tcp_proxy: Callable[[int], TcpProxy]) -> TcpProxy:
-    """Fill a cluster of one, and return a way to it that stands still in the middle of the first snapshot."""
+def start_stalling_proxy(cluster: LocalCluster, tcp_proxy: Callable[[int], TcpProxy]) -> TcpProxy:
+    """Fill a single-member cluster, and return a proxy that stalls in the middle of the first snapshot."""
     with cluster.gateway() as gateway:
         for number in range(15):
             gateway.put_through(b"/large/%d" % number, os.urandom(200_000))
     proxy = tcp_proxy(cluster.members[0].settings.client_port)
-    proxy.stall_after(STALLS_AFTER)
+    proxy.stall_after(STALL_AFTER_BYTES)
     return proxy
 
 
 class OperatorUnderTest:
-    """A running `etcd-dr operator`, killed at the end of a `with`. `through` is a command that starts it."""
+    """A running `etcd-dr operator` that is killed when the context exits. `through` is a wrapper command."""
 
     def __init__(self, directory: Path, config: dict[str, Any], *, through: Sequence[str] = ()) -> None:
         self.directory = directory
@@ -62,24 +65,30 @@ class OperatorUnderTest:
 
     @property
     def events(self) -> list[dict[str, object]]:
-        whole_lines, _, _ = self.log_file.read_text().rpartition("\n")  # the last one may be on its way
-        return [json.loads(line) for line in whole_lines.splitlines()]
+        complete_lines, _, _ = self.log_file.read_text().rpartition("\n")  # The last line may be incomplete.
+        return [json.loads(line) for line in complete_lines.splitlines()]
 
     def of(self, event: str) -> list[dict[str, object]]:
-        return [told for told in self.events if told["event"] == event]
+        return [record for record in self.events if record["event"] == event]
 
     def wait_for(
-        self, condition: Callable[[], object], what: str, *, seconds: float = DEADLINE_SECONDS, every: float = 0.05
+        self,
+        condition: Callable[[], object],
+        description: str,
+        *,
+        seconds: float = DEADLINE_SECONDS,
+        every: float = 0.05,
     ) -> None:
-        """Look again every so many seconds until the condition holds, or fail with the log."""
+        """Poll until the condition is true. On a timeout, fail with the operator's log."""
         end = time.monotonic() + seconds
         while not condition():
-            assert self.process.poll() is None, f"the operator ended: {self.log_file.read_text()[-3000:]}"
-            assert time.monotonic() < end, f"no {what}: {self.log_file.read_text()[-3000:]}"
+            assert self.process.poll() is None, f"the operator exited: {self.log_file.read_text()[-3000:]}"
+            assert time.monotonic() < end, f"timed out waiting for {description}: {self.log_file.read_text()[-3000:]}"
             time.sleep(every)
 
     def get(self, path: str) -> str:
-        self.wait_for(lambda: self.of("operator.started"), "start")  # its first jobs may be through before it says so
+        # The first jobs can finish before the operator logs its start.
+        self.wait_for(lambda: self.of("operator.started"), "start")
         address = self.of("operator.started")[0]["listen"]
         with urllib.request.urlopen(f"http://{address}{path}", timeout=30) as response:
             return response.read().decode()
@@ -92,7 +101,7 @@ class OperatorUnderTest:
         self.wait_for(lambda: len(self.of(event)) >= times, event)
 
     def wait_for_metrics(self, *lines: str) -> None:
-        """Wait until one scrape has all of these, each without its `etcd_dr_`."""
+        """Wait until one scrape contains all lines. Specify them without the `etcd_dr_` prefix."""
 
         def has_all() -> bool:
             scraped = self.get("/metrics")

@@ -1,4 +1,4 @@
-"""Programs that must succeed."""
+"""Runs programs that must succeed."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 
-def printed(*command: str | Path, **how: Any) -> str:
-    """Return what a program printed; where it fails, so does the test, with its words. `how` is for subprocess.run."""
-    done = subprocess.run(command, capture_output=True, text=True, check=False, **how)
-    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-4000:]
-    return done.stdout
+def printed(*command: str | Path, **options: Any) -> str:
+    """Return a program's stdout, or fail the test with its output. `options` are passed to subprocess.run."""
+    result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    assert result.returncode == 0, result.stdout[-4000:] + result.stderr[-4000:]
+    return result.stdout

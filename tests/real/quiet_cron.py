@@ -1,4 +1,4 @@
-"""A daily schedule without a slot while a test runs, whatever time of the day it is."""
+"""A daily schedule that never becomes due during a test."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 
 
 def cron_of_half_a_day_ago() -> str:
-    """Return the fields of a slot that comes once a day, twelve hours from now, and came as long ago.
+    """Return a daily cron expression whose last slot was 12 hours ago.
 
-    A snapshot that an operator takes at its start serves the last slot; with a fixed hour, a run that crosses it would
-    see a second one.
+    The operator takes a snapshot for the last slot when it starts. With a fixed hour, a test that runs across that hour
+    would see a second snapshot.
     """
     return f"{datetime.now(UTC) - timedelta(hours=12):%-M %-H} * * *"

@@ -1,9 +1,7 @@
-"""Operators that record a real cluster, and what its members said on the way: the log always covers what it says.
+"""Runs operators that record a real cluster, and checks their change log against the members' hashes.
 
-rig = RecordingRig(cluster, tmp_path)
-operator = rig.operator()
-rig.wait_until_stored(rig.witness())  # a member's HashKV at its revision, then the log has that revision
-rig.check()                           # each witnessed revision is built and compared, or lies in a gap
+A test samples a member's HashKV at several revisions. It then rebuilds these revisions from the change log. Each
+revision must have the sampled hash or be in a reported gap.
 """
 
 from __future__ import annotations
@@ -43,11 +41,11 @@ from real.store_settings import open_bucket
 DEADLINE_SECONDS = 60.0
 
 
-def restart_on(snapshot: Path, cluster: LocalCluster) -> None:
-    """Wipe the only member of a cluster, and start it under its ids on a snapshot that the stock tool restored."""
+def restart_from_snapshot(snapshot: Path, cluster: LocalCluster) -> None:
+    """Wipe a cluster's only member, restore a snapshot with etcdutl, and start the member with its old IDs."""
     [member] = cluster.members
     member.wipe()
-    order = MemberRestoreRequest(
+    request = MemberRestoreRequest(
         source=snapshot,
         data_dir=member.data_dir,
         name=member.name,
@@ -57,80 +55,79 @@ def restart_on(snapshot: Path, cluster: LocalCluster) -> None:
         bump_revision=0,
     )
     tool = EtcdutlRestorer(InstalledPrograms([cluster.binaries.etcd.parent]))
-    tool.restore(order, server=EtcdVersion.parse(cluster.binaries.version), cancellation=CancellationSwitch())
+    tool.restore(request, server=EtcdVersion.parse(cluster.binaries.version), cancellation=CancellationSwitch())
     member.start()
     member.wait_until_healthy()
 
 
-def snapshots_in(directory: Path, cluster: LocalCluster) -> SnapshotRig:
-    """Return a rig whose store is the folder `store`."""
+def make_snapshot_harness(directory: Path, cluster: LocalCluster) -> SnapshotRig:
+    """Return a snapshot harness with a directory store in `directory / "store"`."""
     (directory / "store").mkdir()
     store = DirectoryObjectStore(DirectorySection(path=directory / "store"), clock=SystemClock(), tokens=SystemTokens())
     return SnapshotRig(cluster, store, directory)
 
 
-def build(rig: SnapshotRig, selector: AtRevision, **options: Any) -> RestorePointFile | None:
-    """Build a revision that the log covers."""
-    found, file = (
-        select_restore_point(rig.catalog, read_change_log(rig.archive), selector),
-        rig.identity_file.parent / "x.db",
-    )
-    ports = {"archive": rig.archive, "decoder": rig.decoder, "files": AtomicFileSink(), "overwrite": True}
-    return fetch_restore_point(found.restore_point, file, **ports, **options) if found.is_exact else None
+def build_revision(harness: SnapshotRig, selector: AtRevision, **options: Any) -> RestorePointFile | None:
+    """Rebuild the database at a revision. Return None if the change log does not cover the revision."""
+    selection = select_restore_point(harness.catalog, read_change_log(harness.archive), selector)
+    file = harness.identity_file.parent / "x.db"
+    ports = {"archive": harness.archive, "decoder": harness.decoder, "files": AtomicFileSink(), "overwrite": True}
+    return fetch_restore_point(selection.restore_point, file, **ports, **options) if selection.is_exact else None
 
 
 class RecordingRig:
-    """`bucket` None: segments go into a directory. The operators encrypt, and have no private key."""
+    """Stores segments in `bucket`, or in a directory by default. The operators encrypt but have no private key."""
 
     def __init__(self, cluster: LocalCluster, directory: Path, *, bucket: S3Section | None = None) -> None:
-        self.cluster, self.directory = cluster, directory
-        self.snapshots = snapshots_in(directory, cluster)
+        self.cluster = cluster
+        self.directory = directory
+        self.snapshots = make_snapshot_harness(directory, cluster)
         self.snapshots.layout = self.layout = ClusterLayout("", "prod")
         self.store: ObjectStore = self.snapshots.store
         self._store_section: dict[str, Any] = {"directory": {"path": str(directory / "store")}}
-        self.witnessed: dict[int, HashKv] = {}
+        self.sampled_hashes: dict[int, HashKv] = {}
         self.operators: list[OperatorUnderTest] = []
         if bucket is not None:
             self.move_to(bucket)
 
     def move_to(self, bucket: S3Section) -> None:
-        """Have all that comes next in another bucket: operators, and what is read."""
+        """Use another bucket for later operators and reads."""
         self.store = self.snapshots.store = open_bucket(bucket)
         names = {"bucket", "endpoint", "access_key_file", "secret_key_file"}
         self._store_section = {"s3": bucket.model_dump(mode="json", include=names)}
 
     def operator(
-        self, *, changes: dict[str, Any] | None = None, through: Sequence[str] = (), **more: Any
+        self, *, changes: dict[str, Any] | None = None, through: Sequence[str] = (), **settings: Any
     ) -> OperatorUnderTest:
-        """Start an operator that records, `through` another command if one is named."""
-        place = self.directory / f"operator-{len(self.operators)}"
-        place.mkdir()
+        """Start an operator that records changes. `through` is an optional wrapper command."""
+        directory = self.directory / f"operator-{len(self.operators)}"
+        directory.mkdir()
         section = etcd_section(self.cluster.endpoints, self.cluster.client_tls)
         etcd = section.model_dump(mode="json", include={"endpoints", "cacert", "cert", "key"}, exclude_none=True)
-        recorded = {"enabled": True, "interval": "1s", **(changes or {})}
+        change_settings = {"enabled": True, "interval": "1s", **(changes or {})}
         config = {
-            "clusters": [{"name": "prod", "etcd": etcd, "store": "main", "changes": recorded}],
+            "clusters": [{"name": "prod", "etcd": etcd, "store": "main", "changes": change_settings}],
             "stores": [{"name": "main", **self._store_section}],
             "encryption": {"recipients": [self.snapshots.recipient]},
-            "scratch_dir": str(place),
+            "scratch_dir": str(directory),
             "operator": {"listen": "127.0.0.1:0"},
             "page": {"enabled": False},
-            **more,
+            **settings,
         }
-        self.operators.append(OperatorUnderTest(place, config, through=through))
+        self.operators.append(OperatorUnderTest(directory, config, through=through))
         return self.operators[-1]
 
     def witness(self) -> int:
-        """Ask the first member that answers for its hash, and return the revision that it is about."""
-        for each in [*self.cluster.endpoints] * 5:
+        """Save the current hash of the first member that responds, and return its revision."""
+        for endpoint in [*self.cluster.endpoints] * 5:
             try:
-                with closing(self.snapshots.connector.connect(each)) as member:
+                with closing(self.snapshots.connector.connect(endpoint)) as member:
                     hashed = member.hash_kv(revision=0, deadline=10)
             except EtcdError:
                 continue
-            self.witnessed[hashed.revision] = hashed
+            self.sampled_hashes[hashed.revision] = hashed
             return hashed.revision
-        raise AssertionError("no member answers")
+        raise AssertionError("no member responds")
 
     def is_leader(self, endpoint: str) -> bool:
         with closing(self.snapshots.connector.connect(endpoint)) as member:
@@ -141,7 +138,7 @@ class RecordingRig:
         return read_change_log(self.snapshots.archive)
 
     def wait_until_recording(self) -> None:
-        """Wait for the first segment: what comes from now on is covered."""
+        """Wait for the first segment. The change log covers all later writes."""
         self.wait_until_stored(1)
 
     def wait_until_stored(self, revision: int, *, seconds: float = DEADLINE_SECONDS) -> None:
@@ -150,21 +147,23 @@ class RecordingRig:
             assert time.monotonic() < end, f"revision {revision} is not stored: {self.log}\n{self._logs()}"
             time.sleep(0.1)
 
-    def keep_up(self, load: LoadWriter) -> int:
-        """Let some more be written, and return a witnessed revision once it is stored."""
+    def record_more_writes(self, load: LoadWriter) -> int:
+        """Wait for more writes, sample a hash, and return its revision after it is stored."""
         load.wait_for(50)
         self.wait_until_stored(revision := self.witness())
         return revision
 
     def check(self) -> dict[int, bool]:
-        """Build every witnessed revision that the log says it covers, and compare; return which ones it covers."""
+        """Assert that the rebuilt revisions match the samples. Return whether the log covers each sampled revision."""
         covered = {}
-        for revision, theirs in self.witnessed.items():
-            built = build(self.snapshots, AtRevision(revision, by=datetime.now(UTC)))
+        for revision, expected in self.sampled_hashes.items():
+            built = build_revision(self.snapshots, AtRevision(revision, by=datetime.now(UTC)))
             covered[revision] = built is not None
             if built is not None:
-                ours = boltdb.hash_kv(built.path, revision=theirs.revision, compact_revision=theirs.compact_revision)
-                assert ours == theirs
+                actual = boltdb.hash_kv(
+                    built.path, revision=expected.revision, compact_revision=expected.compact_revision
+                )
+                assert actual == expected
         return covered
 
     def _logs(self) -> str:

@@ -1,8 +1,8 @@
-"""The objects that people write for the namespace of shop.py, as data; each after those that it needs.
+"""The manifests of the sample namespace in shop.py, in dependency order.
 
-- `owner` names an object made before it; whoever creates the objects puts its uid in.
-- A status is here only where no controller of Kubernetes writes it.
-- What Kubernetes' controllers make of these objects (pods, endpoints, tokens) is not here.
+- `owner` refers to an earlier object as KIND/NAME. `fill_shop` adds the UID.
+- A manifest has a status only if no Kubernetes controller writes one.
+- Objects that controllers generate (pods, endpoints and tokens) are not listed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Manifest = dict[str, Any]
 
 NODE = "worker"
 FINALIZER = "shop.example/storage"
-"""On a Database: its operator, which does not exist, would give the storage back and take it off."""
+"""The finalizer of a Database. A real operator would release the storage and then remove it."""
 NEW_IMAGE = "registry.shop.example/web:2"
 
 _CUSTOM = "shop.example/v1"
@@ -25,7 +25,7 @@ _STORAGE = {"accessModes": ["ReadWriteOnce"], "storageClassName": "shop"}
 
 
 def cluster_manifests(namespace: str) -> list[Manifest]:
-    """Return what the namespace needs outside itself. The volumes are its own; all else may serve several."""
+    """Return the cluster-scoped dependencies. All except the volumes can be shared between namespaces."""
     return [
         _object("scheduling.k8s.io/v1", "PriorityClass", "shop", value=1000),
         _object("storage.k8s.io/v1", "StorageClass", "shop", provisioner="kubernetes.io/no-provisioner"),
@@ -37,8 +37,8 @@ def cluster_manifests(namespace: str) -> list[Manifest]:
 
 def shop_manifests(namespace: str, *, release: tuple[int, int]) -> list[Manifest]:
     """Return the objects inside the namespace, for a server of this release."""
-    inside = [*_settings(), *_rights(namespace), *_databases(), *_network()]
-    return [*inside, *_workloads(namespace, release), *_limits(release)]
+    dependencies = [*_settings(), *_access_control(namespace), *_databases(), *_network()]
+    return [*dependencies, *_workloads(namespace, release), *_limits(release)]
 
 
 def _settings() -> list[Manifest]:
@@ -54,29 +54,30 @@ def _settings() -> list[Manifest]:
     ]
 
 
-def _rights(namespace: str) -> list[Manifest]:
+def _access_control(namespace: str) -> list[Manifest]:
     account = {"kind": "ServiceAccount", "name": "web", "namespace": namespace}
     role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "web"}
     reads = {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get", "watch"]}
-    named = {"kubernetes.io/service-account.name": "web"}
+    annotations = {"kubernetes.io/service-account.name": "web"}
     return [
         _object("v1", "ServiceAccount", "web", imagePullSecrets=[{"name": "registry"}]),
-        # One that somebody asked for; up to 1.23 each account has another that it got by itself.
-        _object("v1", "Secret", "web-api", annotations=named, type="kubernetes.io/service-account-token"),
+        # A manually requested token. Up to Kubernetes 1.23, each account also gets one automatically.
+        _object("v1", "Secret", "web-api", annotations=annotations, type="kubernetes.io/service-account-token"),
         _object(_RBAC, "Role", "web", rules=[reads]),
         _object(_RBAC, "RoleBinding", "web", subjects=[account], roleRef=role),
     ]
 
 
 def _databases() -> list[Manifest]:
-    """Return custom resources, what belongs to them, and one that belongs to something built in."""
+    """Return custom resources and their dependents. One custom resource is owned by a built-in object."""
     ready = {"phase": "Ready", "endpoint": "orders.shop.example:5432"}
-    orders, catalog = "Database/orders", "ConfigMap/catalogue"
+    orders = "Database/orders"
+    catalog = "ConfigMap/catalogue"
     return [
         _object(_CUSTOM, "Database", "orders", finalizers=[FINALIZER], spec={"sizeGiB": 20}, status=ready),
         _object(_CUSTOM, "Database", "search", owner=catalog, spec={"sizeGiB": 5}, status={"phase": "Failed"}),
         _object("v1", "ConfigMap", "orders-connection", owner=orders, data={"host": "orders.shop.example"}),
-        # A password that an operator made up: nobody can make it again.
+        # A generated password, which cannot be recreated.
         _object("v1", "Secret", "orders-password", owner=orders, controls=True, stringData={"password": "test-only"}),
     ]
 
@@ -99,37 +100,37 @@ def _network() -> list[Manifest]:
 
 
 def _workloads(namespace: str, release: tuple[int, int]) -> list[Manifest]:
-    nightly = "batch/v1" if release >= (1, 21) else "batch/v1beta1"
-    once = {"template": _pod("report", restartPolicy="Never")}
-    yearly = {"schedule": "0 0 29 2 *", "jobTemplate": {"spec": once}}
+    cron_job_version = "batch/v1" if release >= (1, 21) else "batch/v1beta1"
+    job_spec = {"template": _pod("report", restartPolicy="Never")}
+    cron_job_spec = {"schedule": "0 0 29 2 *", "jobTemplate": {"spec": job_spec}}
     media = [{"name": "media", "persistentVolumeClaim": {"claimName": "media"}}]
     web = _pod("web", serviceAccountName="web", priorityClassName="shop", volumes=media)
     disks = [{"metadata": {"name": "data"}, "spec": _claim(namespace, "data-store-0")}]
     store = {"serviceName": "store", "volumeClaimTemplates": disks}
     return [
         _object("v1", "PersistentVolumeClaim", "media", spec=_claim(namespace, "media")),
-        _object("apps/v1", "Deployment", "web", spec={"replicas": 2, **_selecting("web"), "template": web}),
+        _object("apps/v1", "Deployment", "web", spec={"replicas": 2, **_selector("web"), "template": web}),
         _object("v1", "Secret", "web-session", owner="Deployment/web", stringData={"key": "test-session-key"}),
-        _object("apps/v1", "StatefulSet", "store", spec={**store, **_selecting("store"), "template": _pod("store")}),
-        _object("apps/v1", "DaemonSet", "logs", spec={**_selecting("logs"), "template": _pod("logs")}),
+        _object("apps/v1", "StatefulSet", "store", spec={**store, **_selector("store"), "template": _pod("store")}),
+        _object("apps/v1", "DaemonSet", "logs", spec={**_selector("logs"), "template": _pod("logs")}),
         _object("batch/v1", "Job", "migrate", spec={"template": _pod("migrate", restartPolicy="Never")}),
-        _object(nightly, "CronJob", "report", spec=yearly),
+        _object(cron_job_version, "CronJob", "report", spec=cron_job_spec),
         # As `kubectl create job --from=cronjob/report` does.
-        _object("batch/v1", "Job", "report-now", owner="CronJob/report", controls=True, spec=once),
+        _object("batch/v1", "Job", "report-now", owner="CronJob/report", controls=True, spec=job_spec),
         _object("v1", "Pod", "toolbox", spec=_pod("toolbox")["spec"]),
         _object("coordination.k8s.io/v1", "Lease", "web-leader", spec={"holderIdentity": "web-1"}),
     ]
 
 
 def _limits(release: tuple[int, int]) -> list[Manifest]:
-    """Return what judges other objects; a quota refuses them until its controller has counted what is there."""
+    """Return the policy objects. They come last, because a new quota rejects objects until usage is counted."""
     policy = "policy/v1" if release >= (1, 21) else "policy/v1beta1"
     web = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}
     scaled = {"scaleTargetRef": web, "minReplicas": 2, "maxReplicas": 5}
     memory = {"type": "Container", "default": {"memory": "256Mi"}}
     return [
         _object("autoscaling/v1", "HorizontalPodAutoscaler", "web", spec=scaled),
-        _object(policy, "PodDisruptionBudget", "web", spec={"minAvailable": 1, **_selecting("web")}),
+        _object(policy, "PodDisruptionBudget", "web", spec={"minAvailable": 1, **_selector("web")}),
         _object("v1", "LimitRange", "memory", spec={"limits": [memory]}),
         _object("v1", "ResourceQuota", "shop", spec={"hard": {"pods": "40", "services.nodeports": "4"}}),
     ]
@@ -138,27 +139,29 @@ def _limits(release: tuple[int, int]) -> list[Manifest]:
 def _object(version: str, kind: str, name: str, *, owner: str = "", controls: bool = False, **fields: Any) -> Manifest:
     owner_kind, _, owner_name = owner.partition("/")
     owners = [{"kind": owner_kind, "name": owner_name, "controller": controls}] if owner else []
-    return document(f"{version} {kind}/{name}", namespace="", labels={"shop": "yes"}, ownerReferences=owners, **fields)
+    return document(
+        f"{kind}/{name}", apiVersion=version, namespace="", labels={"shop": "yes"}, ownerReferences=owners, **fields
+    )
 
 
 def _pod(app: str, **spec: Any) -> Manifest:
-    """Return a pod's template. Without a grace period it is gone once it is deleted, with no kubelet to say so."""
+    """Return a pod template without a grace period, so that deleting the pod needs no kubelet."""
     container = {"name": app, "image": f"registry.shop.example/{app}:1", "resources": {"requests": {"cpu": "50m"}}}
     spec |= {"containers": [container], "terminationGracePeriodSeconds": 0}
     return {"metadata": {"labels": {"app": app}}, "spec": spec}
 
 
-def _selecting(app: str) -> Manifest:
+def _selector(app: str) -> Manifest:
     return {"selector": {"matchLabels": {"app": app}}}
 
 
 def _claim(namespace: str, name: str) -> Manifest:
-    """Return the spec of a claim for the volume that waits for it."""
+    """Return the spec of a PVC for its reserved volume."""
     return {**_STORAGE, "resources": {"requests": {"storage": "1Gi"}}, "volumeName": f"{namespace}-{name}"}
 
 
 def _volume(namespace: str, claim: str) -> Manifest:
-    """Return a volume that waits for one claim and outlives it."""
+    """Return a volume that is reserved for one PVC and outlives it."""
     spec = {
         **_STORAGE,
         "capacity": {"storage": "1Gi"},
@@ -179,7 +182,7 @@ def node_manifest() -> Manifest:
 
 
 def definition_manifest(group: str = "shop.example") -> Manifest:
-    """Return the definition of Database, with what older forms of it have in other places: a default and a column."""
+    """Return the Database CRD. It has a default and a printer column, which older CRD versions store elsewhere."""
     fields = {"sizeGiB": {"type": "integer"}, "replicas": {"type": "integer", "default": 1}}
     spec = {"type": "object", "properties": fields}
     status = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
@@ -192,5 +195,5 @@ def definition_manifest(group: str = "shop.example") -> Manifest:
         "additionalPrinterColumns": [{"name": "Phase", "type": "string", "jsonPath": ".status.phase"}],
     }
     names = {"plural": "databases", "singular": "database", "kind": "Database", "listKind": "DatabaseList"}
-    said = {"group": group, "scope": "Namespaced", "names": names, "versions": [version]}
-    return _object("apiextensions.k8s.io/v1", "CustomResourceDefinition", f"databases.{group}", spec=said)
+    definition = {"group": group, "scope": "Namespaced", "names": names, "versions": [version]}
+    return _object("apiextensions.k8s.io/v1", "CustomResourceDefinition", f"databases.{group}", spec=definition)

@@ -8,7 +8,7 @@ SLOWNESS_IS_NO_FINDING = dict.fromkeys(
 """`health.thresholds` of a cluster's configuration."""
 
 PATIENT = {"timeout": "15s"}
-"""Its `health`: after the usual three seconds a healthy member would count as silent now and then."""
+"""Settings for a cluster's `health` section. With the default of 3 s, a healthy member sometimes seems unreachable."""
 
 LONG_ETCD_TIMEOUTS = {"request_timeout": "60s"}
 """Settings for a cluster's `etcd` section. A snapshot fails if the machine stalls for longer than this timeout."""

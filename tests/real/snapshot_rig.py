@@ -1,9 +1,4 @@
-"""The snapshot pipeline over real parts: a real cluster, a real store, real keys, real scratch files.
-
-rig = SnapshotRig(cluster, store, tmp_path)
-outcome = rig.take()
-assert rig.visible == []
-"""
+"""Runs the snapshot workflows with a real cluster, store, encryption key and scratch directory."""
 
 from __future__ import annotations
 
@@ -44,7 +39,7 @@ from real.peers.local_cluster import EtcdGateway, EtcdProcess, LocalCluster, may
 
 
 class TriggeredProgress(RecordingProgress):
-    """Calls `trigger` once when so many bytes of a phase have passed: the way into the middle of a stream."""
+    """Calls `trigger` once after `after_bytes` of a phase, so that a test can inject a fault in mid-stream."""
 
     def __init__(self, trigger: Callable[[], object], *, after_bytes: int) -> None:
         super().__init__()
@@ -54,7 +49,8 @@ class TriggeredProgress(RecordingProgress):
     def advance(self, count_bytes: int) -> None:
         super().advance(count_bytes)
         if self._trigger is not None and self.count_bytes >= self._after_bytes:
-            trigger, self._trigger = self._trigger, None
+            trigger = self._trigger
+            self._trigger = None
             trigger()
 
 
@@ -63,7 +59,8 @@ class SnapshotRig:
         self, cluster: LocalCluster, store: ObjectStore, directory: Path, *, endpoints: Sequence[str] | None = None
     ) -> None:
         tls = cluster.client_tls
-        clock, tokens = SystemClock(), SystemTokens()
+        clock = SystemClock()
+        tokens = SystemTokens()
         identity = pyrage.x25519.Identity.generate()
         scratch = directory / "scratch"
         scratch.mkdir(exist_ok=True)
@@ -79,13 +76,14 @@ class SnapshotRig:
         self.decoder = EnvelopeDecoder(read_identity_files([self.identity_file]))
         self.scratch = DirectoryScratch(scratch)
         self.scratch_directory = scratch
-        self.clock, self.tokens = clock, tokens
+        self.clock = clock
+        self.tokens = tokens
         self.events = RecordingEvents()
         self.progress = RecordingProgress()
         self.cancellation = CancellationSwitch()
         self.guard = MemberGuard()
         self.layout = ClusterLayout(prefix="backups", cluster="prod")
-        self.limits = SnapshotLimits(call_deadline=15.0)  # a busy machine is no silent member
+        self.limits = SnapshotLimits(call_deadline=15.0)  # Allows for a busy machine.
 
     def take(
         self,
@@ -94,10 +92,18 @@ class SnapshotRig:
         companions: CompanionRequest | None = None,
         hooks: SnapshotHooks = NO_HOOKS,
     ) -> SnapshotOutcome:
-        order = TakeSnapshotRequest(reason="on-demand", taken_by="test", endpoint=endpoint)
-        parts = {name: getattr(self, name) for name in ("connector", "store", "encoder", "scratch", "guard", "limits")}
-        ports = GivenToolset(**parts, context=self.context, companions=companions)
-        return take_snapshot(order, dependencies=ports, hooks=hooks)
+        request = TakeSnapshotRequest(reason="on-demand", taken_by="test", endpoint=endpoint)
+        ports = GivenToolset(
+            connector=self.connector,
+            store=self.store,
+            encoder=self.encoder,
+            scratch=self.scratch,
+            guard=self.guard,
+            limits=self.limits,
+            context=self.context,
+            companions=companions,
+        )
+        return take_snapshot(request, dependencies=ports, hooks=hooks)
 
     @property
     def context(self) -> Context:
@@ -124,7 +130,7 @@ class SnapshotRig:
 
     @property
     def visible(self) -> list[str]:
-        """Every object below the cluster's snapshots."""
+        """The keys of all objects under the cluster's snapshot prefix."""
         return [stored.key for stored in self.store.list(self.layout.snapshots)]
 
     @property
@@ -135,32 +141,33 @@ class SnapshotRig:
     def scratch_files(self) -> list[str]:
         return sorted(path.name for path in self.scratch_directory.iterdir())
 
-    @property
-    def has_left_nothing(self) -> bool:
-        return not (self.visible or self.unfinished or self.scratch_files)
+    def assert_no_leftovers(self) -> None:
+        assert self.visible == [], self.visible
+        assert self.unfinished == [], self.unfinished
+        assert self.scratch_files == [], self.scratch_files
 
 
 def wait_until_applied(member: EtcdProcess, revision: int) -> None:
-    """Return once a member has this revision, learner or not: a write is acknowledged when a majority has it."""
+    """Wait until a voter or learner has applied a revision. etcd acknowledges a write as soon as a majority has it."""
 
     def has_applied() -> bool:
-        answer = gateway.call("/v3/maintenance/status", {})
-        return int(answer["header"].get("revision", 0)) >= revision
+        response = gateway.call("/v3/maintenance/status", {})
+        return int(response["header"].get("revision", 0)) >= revision
 
     with member.gateway() as gateway:
         member.wait_until(has_applied, deadline_seconds=60)
 
 
 def compact_through(gateway: EtcdGateway, revision: int, *, deadline_seconds: float = 60.0) -> None:
-    """Compact to its end, asked again where an election cuts the answer off: it may have come through all the same."""
-    ends = time.monotonic() + deadline_seconds
+    """Run a physical compaction. Retry if an election interrupts the request, which may still have been applied."""
+    deadline = time.monotonic() + deadline_seconds
     while True:
         try:
             gateway.call("/v3/kv/compaction", {"revision": str(revision), "physical": True})
         except EtcdError as failure:
             if "has been compacted" in failure.message:
                 return
-            if not may_pass(failure) or time.monotonic() >= ends:
+            if not may_pass(failure) or time.monotonic() >= deadline:
                 raise
             time.sleep(0.05)
         else:
@@ -168,7 +175,7 @@ def compact_through(gateway: EtcdGateway, revision: int, *, deadline_seconds: fl
 
 
 def fill(cluster: LocalCluster, *, megabytes: int) -> None:
-    """Write so many MB of values that do not compress, so that a stream takes a while."""
+    """Write incompressible values, so that a snapshot takes a while to stream."""
     randomness = random.Random(megabytes)
     with cluster.gateway() as gateway:
         for number in range(megabytes * 2):

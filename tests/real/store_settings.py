@@ -1,4 +1,4 @@
-"""Buckets on the test servers, with keys in files and parts of the smallest size that S3 allows."""
+"""Opens buckets on the test servers, with credentials in files and the smallest part size that S3 allows."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PART_BYTES = 5 * MIB
 
 
 def key_files(directory: Path, credentials: S3Credentials) -> dict[str, Path]:
-    """Write one file per value, as a mounted Secret has them, and with the newline that editors leave."""
+    """Write one file per credential, as in a mounted Secret. One file ends with a newline, as editors leave it."""
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "access-key").write_text(credentials.access_key)
     (directory / "secret-key").write_text(credentials.secret_key + "\n")
@@ -32,11 +32,11 @@ def key_files(directory: Path, credentials: S3Credentials) -> dict[str, Path]:
 
 
 def s3_section(
-    server: S3Server, bucket: str, directory: Path, *, identity: S3Credentials = ADMIN, **more: Any
+    server: S3Server, bucket: str, directory: Path, *, identity: S3Credentials = ADMIN, **overrides: Any
 ) -> S3Section:
-    """Return a bucket for one identity of a server, whose key files are written into `directory`; `more` are fields."""
+    """Return the settings of a bucket, and write the identity's credential files to `directory`."""
     fields: dict[str, Any] = {"endpoint": server.endpoint, "part_size_bytes": PART_BYTES, "attempts": 3}
-    return S3Section(bucket=bucket, **(fields | key_files(directory, identity) | more))
+    return S3Section(bucket=bucket, **(fields | key_files(directory, identity) | overrides))
 
 
 def system_context() -> Context:
@@ -45,32 +45,40 @@ def system_context() -> Context:
 
 
 def open_bucket(section: S3Section, *, clock: Clock | None = None) -> S3ObjectStore:
-    """Open a store with the machine's clock, or another one; the caller closes it."""
+    """Open a store, by default with the system clock. The caller closes the store."""
     return S3ObjectStore(section, clock=clock or SystemClock(), tokens=SystemTokens())
 
 
 class ServedBucket(ParticularS3, ExitStack):
-    """A bucket that is served until it is left, with stores whose pauses pass on `clock`."""
+    """A fake bucket that is served until the context exits. Its stores advance `clock` instead of sleeping."""
 
     def __init__(self, keys: Path) -> None:
         ParticularS3.__init__(self)
         ExitStack.__init__(self)
-        self.clock, self.events, self._keys = FakeClock(), RecordingEvents(), key_files(keys, ADMIN)
+        self.clock = FakeClock()
+        self.events = RecordingEvents()
+        self._keys = key_files(keys, ADMIN)
         server = self.enter_context(ExitStack())
-        self.port, self.stop = server.enter_context(serving(self)), server.close
+        self.port = server.enter_context(serving(self))
+        self.stop = server.close
         self.endpoint = f"http://127.0.0.1:{self.port}"
 
     def section(self, **fields: Any) -> S3Section:
-        """Return the settings of a store that sends one part after the other."""
-        usual = {"bucket": BUCKET, "endpoint": self.endpoint, "part_size_bytes": PART_BYTES, "upload_threads": 1}
-        return S3Section(**(usual | self._keys | fields))
+        """Return the settings of a store that uploads its parts sequentially."""
+        defaults = {"bucket": BUCKET, "endpoint": self.endpoint, "part_size_bytes": PART_BYTES, "upload_threads": 1}
+        return S3Section(**(defaults | self._keys | fields))
 
-    def open(self, *habits: Habit, **more: Any) -> S3ObjectStore:
-        """Take on these habits, and open a store; `more` are fields of its section or arguments of its own."""
-        self.habits += habits
-        fields = {name: more.pop(name) for name in S3Section.model_fields if name in more}
-        parts = {"clock": self.clock, "tokens": CountingTokens(), "events": self.events, "pause": self.clock.advance}
-        return self.enter_context(closing(S3ObjectStore(self.section(**fields), **(parts | more))))
+    def open(self, *behaviors: Habit, **overrides: Any) -> S3ObjectStore:
+        """Add behaviors to the server and open a store. `overrides` are S3Section fields or S3ObjectStore arguments."""
+        self.habits += behaviors
+        fields = {name: overrides.pop(name) for name in S3Section.model_fields if name in overrides}
+        dependencies = {
+            "clock": self.clock,
+            "tokens": CountingTokens(),
+            "events": self.events,
+            "pause": self.clock.advance,
+        }
+        return self.enter_context(closing(S3ObjectStore(self.section(**fields), **(dependencies | overrides))))
 
 
 def upload(store: ObjectStore, key: str, body: bytes) -> StoreEntry:
@@ -80,7 +88,7 @@ def upload(store: ObjectStore, key: str, body: bytes) -> StoreEntry:
 
 
 def save_snapshot(store: S3ObjectStore) -> None:
-    """Ask of a store what saving a snapshot asks: an upload, its proof by reading, and the manifest."""
+    """Send the requests of a snapshot save: the upload, the verifying read and the manifest."""
     upload(store, "v1/data", bytes(PART_BYTES + 1))
     with store.read("v1/data") as chunks:
         assert sum(map(len, chunks)) == PART_BYTES + 1
@@ -88,7 +96,7 @@ def save_snapshot(store: S3ObjectStore) -> None:
 
 
 def every_operation(store: ObjectStore) -> dict[str, Callable[[], object]]:
-    """Return one way to meet the store through each method of the port."""
+    """Return one call for each method of the ObjectStore port."""
     return {
         "put": lambda: store.put("v1/a", b"x", if_absent=False),
         "put if absent": lambda: store.put("v1/a", b"x", if_absent=True),

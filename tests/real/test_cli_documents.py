@@ -1,4 +1,4 @@
-"""JSON answers about a living cluster have the keys that docs/reference/json-output.md promises."""
+"""Checks the JSON output for a running cluster against docs/reference/json-output.md."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from scenarios.documented_json import differences, examples
 
 
 @pytest.mark.every_etcd
-@pytest.mark.parametrize("name", ["snapshot save", "health", "members"])
-def test_answer_has_the_documented_keys(shared_cluster: LocalCluster, tmp_path: Path, name: str) -> None:
-    done = command_line(shared_cluster, tmp_path)(*name.split(), "-o", "json")
+@pytest.mark.parametrize("command", ["snapshot save", "health", "members"])
+def test_json_output_has_the_documented_keys(shared_cluster: LocalCluster, tmp_path: Path, command: str) -> None:
+    result = command_line(shared_cluster, tmp_path)(*command.split(), "-o", "json")
 
-    assert list(differences(examples()[name], done.document)) == []
+    assert list(differences(examples()[command], result.document)) == []

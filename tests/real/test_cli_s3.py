@@ -1,4 +1,4 @@
-"""The command against an S3 server: a bucket as one word, what is wrong with it, and a server that never answers."""
+"""Tests the CLI against an S3 server: bucket URLs, configuration errors and an unresponsive server."""
 
 from __future__ import annotations
 
@@ -22,19 +22,23 @@ from real.peers.weed import READER, WeedS3
 from real.store_settings import key_files
 
 
-class Bucket:
-    """A command line, a file to import, and the `settings` that lead to the server as one identity."""
+class BucketCli:
+    """Runs `etcd-dr snapshot` commands against one bucket. `settings` become the query of the store URL."""
 
     def __init__(self, server: WeedS3, name: str, directory: Path) -> None:
-        self.cli, self.name, self.place = CommandLine(directory), name, f"s3://{name}/etcd"
+        self.cli = CommandLine(directory)
+        self.name = name
+        self.base_url = f"s3://{name}/etcd"
         self.settings = {"endpoint": server.endpoint, "region": "us-east-1", **key_files(directory, ADMIN)}
         database = EtcdDatabase.of_keys(20).to_bytes()
         self.file = directory / "etcd.db"
         self.file.write_bytes(database + hashlib.sha256(database).digest())
-        self.take_in = ("import", self.file, "--no-encryption")
+        self.import_arguments = ("import", self.file, "--no-encryption")
 
-    def url(self, place: str = "", **more: str) -> str:
-        return f"{place or self.place}?" + "&".join(f"{name}={value}" for name, value in (self.settings | more).items())
+    def url(self, location: str = "", **overrides: str) -> str:
+        return f"{location or self.base_url}?" + "&".join(
+            f"{name}={value}" for name, value in (self.settings | overrides).items()
+        )
 
     def config(self, prefix: str) -> tuple[object, ...]:
         section = ", ".join(f"{name}: {value}" for name, value in self.settings.items())
@@ -42,67 +46,75 @@ class Bucket:
         file.write_text(f"stores: [{{name: here, prefix: {prefix}, s3: {{bucket: {self.name}, {section}}}}}]\n")
         return "--config", file
 
-    def __call__(self, *words: object, store: str = "") -> Done:
-        done = self.cli("snapshot", *words, "--store", store or self.url(), "-o", "json", "--log-level", "error")
-        assert ADMIN.secret_key not in done.err
-        return done
+    def __call__(self, *arguments: object, store: str = "") -> Done:
+        result = self.cli("snapshot", *arguments, "--store", store or self.url(), "-o", "json", "--log-level", "error")
+        assert ADMIN.secret_key not in result.err
+        return result
 
 
 @pytest.fixture
-def bucket(s3_server: WeedS3, s3_bucket: str, tmp_path: Path) -> Bucket:
-    return Bucket(s3_server, s3_bucket, tmp_path)
+def bucket(s3_server: WeedS3, s3_bucket: str, tmp_path: Path) -> BucketCli:
+    return BucketCli(s3_server, s3_bucket, tmp_path)
 
 
-def test_bucket_url_is_a_whole_store(bucket: Bucket, tmp_path: Path) -> None:
+def test_bucket_url_is_sufficient_to_use_a_store(bucket: BucketCli, tmp_path: Path) -> None:
     assert bucket("list").document["snapshots"] == []
 
-    imported, listed = bucket(*bucket.take_in), bucket("list").document
-    verified, fetched = bucket("verify"), bucket("fetch", "--to", tmp_path / "fetched.db")
+    imported = bucket(*bucket.import_arguments)
+    listed = bucket("list").document
+    verified = bucket("verify")
+    fetched = bucket("fetch", "--to", tmp_path / "fetched.db")
 
-    assert (imported.status, verified.status, fetched.status) == (0, 0, 0)
-    assert (listed["store"], len(listed["snapshots"])) == (f"{bucket.place}/v1/default/", 1)
+    assert imported.status == 0
+    assert verified.status == 0
+    assert fetched.status == 0
+    assert listed["store"] == f"{bucket.base_url}/v1/default/"
+    assert len(listed["snapshots"]) == 1
     assert (tmp_path / "fetched.db").read_bytes() == bucket.file.read_bytes()
 
 
-def test_printed_folder_and_forgotten_prefix_lead_to_the_snapshots(bucket: Bucket) -> None:
-    """With the settings of the configuration, which a printed URL may have no room for."""
-    assert bucket(*bucket.take_in, "--cluster", "prod").status == 0
-    folder = f"{bucket.place}/v1/prod/"
+def test_finds_snapshots_from_a_printed_url_or_a_wrong_prefix(bucket: BucketCli) -> None:
+    """A printed URL has no connection settings, so they are taken from the configuration."""
+    assert bucket(*bucket.import_arguments, "--cluster", "prod").status == 0
+    folder = f"{bucket.base_url}/v1/prod/"
 
-    [found] = bucket("list", store=bucket.url(f"s3://{bucket.name}")).document["elsewhere"]
-    [beside] = bucket("list", store=bucket.url(f"s3://{bucket.name}/ectd")).document["elsewhere"]
+    [without_prefix] = bucket("list", store=bucket.url(f"s3://{bucket.name}")).document["elsewhere"]
+    [with_typo] = bucket("list", store=bucket.url(f"s3://{bucket.name}/ectd")).document["elsewhere"]
 
-    assert found == beside
-    assert len(bucket("list", store=found["store"]).document["snapshots"]) == 1
+    assert without_prefix == with_typo
+    assert len(bucket("list", store=without_prefix["store"]).document["snapshots"]) == 1
     assert len(bucket("list", *bucket.config("etcd"), store=folder).document["snapshots"]) == 1
     assert bucket("list", store=bucket.url(folder)).document["store"] == folder
 
 
-def test_prefix_that_only_looks_like_a_folder_is_left_alone(bucket: Bucket) -> None:
-    assert bucket.cli("snapshot", *bucket.take_in, *bucket.config("etcd/v1/team")).status == 0
+def test_prefix_that_resembles_a_cluster_folder_is_not_shortened(bucket: BucketCli) -> None:
+    assert bucket.cli("snapshot", *bucket.import_arguments, *bucket.config("etcd/v1/team")).status == 0
 
-    listed = bucket("list", store=bucket.url(f"{bucket.place}/v1/team")).document
+    listed = bucket("list", store=bucket.url(f"{bucket.base_url}/v1/team")).document
 
-    assert (listed["store"], len(listed["snapshots"])) == (f"{bucket.place}/v1/team/v1/default/", 1)
+    assert listed["store"] == f"{bucket.base_url}/v1/team/v1/default/"
+    assert len(listed["snapshots"]) == 1
 
 
-def test_missing_bucket_or_server_has_its_status(bucket: Bucket) -> None:
-    """A bucket is never made by us: a typo must not start a second store. Silence ends by `call_timeout`."""
+def test_missing_bucket_and_unreachable_server_have_distinct_errors(bucket: BucketCli) -> None:
+    """etcd-dr never creates a bucket, because a typo must not start a second store."""
     missing = bucket("list", store=bucket.url("s3://no-such-bucket"))
-    with closed_port() as closed, silent_port() as silent:
+    with closed_port() as closed, silent_port() as unresponsive:
         refused = bucket("list", store=bucket.url(endpoint=f"http://127.0.0.1:{closed}", attempts="1"))
         bucket.settings |= {"call_timeout": "1s", "read_timeout": "9h"}
-        hung = bucket("list", store=bucket.url(endpoint=f"http://127.0.0.1:{silent}"))
+        hung = bucket("list", store=bucket.url(endpoint=f"http://127.0.0.1:{unresponsive}"))
 
     assert_is_clear(missing, status=78, code="store.misconfigured")
     assert_is_clear(refused, status=69, code="store.unreachable")
     assert_is_clear(hung, status=69, code="store.unreachable")
 
 
-def test_missing_right_or_key_is_denied_when_it_is_needed(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_permissions_or_credentials_are_reported_as_denied(
+    bucket: BucketCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
     key_files(bucket.cli.directory, READER)
     assert bucket("list", "--cluster", "default").status == 0
-    assert_is_clear(bucket(*bucket.take_in), status=77, code="store.denied")
+    assert_is_clear(bucket(*bucket.import_arguments), status=77, code="store.denied")
 
     key_files(bucket.cli.directory, S3Credentials("nobody", "nothing-at-all-0123456789"))
     assert_is_clear(bucket("list"), status=77, code="store.denied")
@@ -115,11 +127,11 @@ def test_missing_right_or_key_is_denied_when_it_is_needed(bucket: Bucket, monkey
     assert_is_clear(bucket("list"), status=77, code="store.denied")
 
 
-KEYS = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_EC2_METADATA_DISABLED": "true"}
+AWS_ENVIRONMENT = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_EC2_METADATA_DISABLED": "true"}
 
 
 @pytest.mark.parametrize(
-    ("words", "number"),
+    ("arguments", "signal_number"),
     [
         pytest.param("snapshot list", signal.SIGINT, id="list"),
         pytest.param("snapshot verify", signal.SIGTERM, id="verify"),
@@ -129,21 +141,23 @@ KEYS = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_EC2_METADAT
         pytest.param("health --endpoints {url}", signal.SIGTERM, id="health"),
     ],
 )
-def test_first_signal_ends_what_would_hang_for_hours(words: str, number: signal.Signals, tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+def test_first_signal_cancels_a_request_to_an_unresponsive_server(
+    arguments: str, signal_number: signal.Signals, tmp_path: Path
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as unresponsive:
+        url = f"http://127.0.0.1:{unresponsive.getsockname()[1]}"
         store = f"s3://bucket/etcd?endpoint={url}&region=us-east-1&call_timeout=9h&read_timeout=9h"
-        command = [sys.executable, "-m", "etcd_dr.cli", *words.format(url=url).split(), "--store", store]
-        environment = {"PATH": os.environ["PATH"], **KEYS}
+        command = [sys.executable, "-m", "etcd_dr.cli", *arguments.format(url=url).split(), "--store", store]
+        environment = {"PATH": os.environ["PATH"], **AWS_ENVIRONMENT}
         process = subprocess.Popen(command, cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True)
         try:
-            with silent.accept()[0]:
-                process.send_signal(number)
+            with unresponsive.accept()[0]:
+                process.send_signal(signal_number)
                 _, errors = process.communicate()
         finally:
             process.kill()
 
     assert process.returncode == 130
-    assert f"error: the operation was canceled ({number.name})" in errors
+    assert f"error: the operation was canceled ({signal_number.name})" in errors
     assert "  next: " in errors
     assert "Traceback" not in errors

@@ -1,10 +1,15 @@
 """End-to-end tests of the Azure and GCS stores, with a real etcd, Azurite and fake-gcs-server."""
 
+from __future__ import annotations
+
 import hashlib
 import json
 import os
 import sys
+from collections.abc import Callable, Iterator
 from contextlib import closing
+from pathlib import Path
+from typing import Any
 
 import pytest
 from pyrage.x25519 import Identity
@@ -21,7 +26,8 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.etcd_database import EtcdDatabase
 from real.operator_process import OperatorUnderTest
-from real.peers.local_cluster import encoded
+from real.peers.cloud_fixtures import CloudBucket
+from real.peers.local_cluster import LocalCluster, encoded
 from real.programs import printed
 from real.recovering_nodes import Nodes
 from real.slow_machine import LONG_ETCD_TIMEOUTS
@@ -31,19 +37,19 @@ PREFIX = "etcd"
 
 
 @pytest.fixture(params=["azure_container", "gcs_bucket"])
-def bucket(request):
+def bucket(request: pytest.FixtureRequest) -> CloudBucket:
     return request.getfixturevalue(request.param)
 
 
 @pytest.fixture
-def archive(bucket):
+def archive(bucket: CloudBucket) -> Iterator[Archive]:
     context = system_context()
     with closing(open_store(bucket.section, context, None)) as store:
         yield Archive(store, ClusterLayout(PREFIX, "prod"), context)
 
 
 @pytest.fixture
-def encryption(tmp_path):
+def encryption(tmp_path: Path) -> dict[str, list[str]]:
     identity = Identity.generate()
     path = tmp_path / "etcd-dr.key"
     path.write_text(f"{identity}\n")
@@ -52,7 +58,9 @@ def encryption(tmp_path):
 
 
 @pytest.fixture
-def nodes(bucket, encryption, fresh_cluster, tmp_path):
+def nodes(
+    bucket: CloudBucket, encryption: dict[str, list[str]], fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
+) -> Nodes:
     """A cluster with one member, configured to save encrypted snapshots in the bucket."""
     nodes = Nodes(fresh_cluster(size=1), tmp_path, encryption=encryption)
     nodes.document["stores"] = [{"name": "here", "prefix": PREFIX, bucket.kind: bucket.settings}]
@@ -62,34 +70,36 @@ def nodes(bucket, encryption, fresh_cluster, tmp_path):
 
 
 @pytest.fixture
-def cli(tmp_path):
+def cli(tmp_path: Path) -> CommandLine:
     return CommandLine(tmp_path)
 
 
 @pytest.fixture(scope="module")
-def snapshot_bytes():
+def snapshot_bytes() -> bytes:
     database = EtcdDatabase.of_keys(20).to_bytes()
     return database + hashlib.sha256(database).digest()
 
 
-def run_json(cli, *arguments):
+def run_json(cli: CommandLine, *arguments) -> dict[str, Any]:
     result = cli(*arguments, "-o", "json")
     assert result.status == 0, result.out + result.err
     return result.document
 
 
-def put(cluster, key, value):
+def put(cluster: LocalCluster, key: bytes, value: bytes) -> int:
     with cluster.gateway() as gateway:
         return gateway.put_through(key, value)
 
 
-def has_value(cluster, key, value):
+def has_value(cluster: LocalCluster, key: bytes, value: bytes) -> bool:
     with cluster.gateway() as gateway:
         response = gateway.call_through("/v3/kv/range", {"key": encoded(key)})
     return [entry["value"] for entry in response.get("kvs", ())] == [encoded(value)]
 
 
-def test_wiped_cluster_is_restored_from_a_snapshot_larger_than_one_upload_part(nodes, bucket):
+def test_wiped_cluster_is_restored_from_a_snapshot_larger_than_one_upload_part(
+    nodes: Nodes, bucket: CloudBucket
+) -> None:
     values = {b"/large/%d" % number: os.urandom(1_000_000) for number in range(18)}
     for key, value in values.items():
         put(nodes.cluster, key, value)
@@ -98,11 +108,14 @@ def test_wiped_cluster_is_restored_from_a_snapshot_larger_than_one_upload_part(n
 
     result = run_json(nodes.cli, "restore", "--yes", "--store", bucket.url(PREFIX))
 
-    assert (result["way"], result["state"]) == ("restore", "finished")
+    assert result["way"] == "restore"
+    assert result["state"] == "finished"
     assert all(has_value(nodes.cluster, key, value) for key, value in values.items())
 
 
-def test_write_after_the_last_snapshot_is_restored_from_the_change_log(nodes, archive, tmp_path):
+def test_write_after_the_last_snapshot_is_restored_from_the_change_log(
+    nodes: Nodes, archive: Archive, tmp_path: Path
+) -> None:
     nodes.document["clusters"][0]["changes"] = {"enabled": True, "interval": "1s"}
     config = {**nodes.document, "scratch_dir": str(tmp_path), "operator": {"listen": "127.0.0.1:0"}}
     put(nodes.cluster, b"/early", b"saved")
@@ -118,7 +131,9 @@ def test_write_after_the_last_snapshot_is_restored_from_the_change_log(nodes, ar
     assert has_value(nodes.cluster, b"/late", b"recorded")
 
 
-def test_watch_verifies_the_backups_of_another_tool_without_writing(cli, bucket, archive, snapshot_bytes):
+def test_watch_verifies_the_backups_of_another_tool_without_writing(
+    cli: CommandLine, bucket: CloudBucket, archive: Archive, snapshot_bytes: bytes
+) -> None:
     bucket.plant("edge/truncated.db", snapshot_bytes[: len(snapshot_bytes) // 2])
     bucket.plant("edge/intact.db", snapshot_bytes)
     objects_before = list(archive.store.list(""))
@@ -131,8 +146,13 @@ def test_watch_verifies_the_backups_of_another_tool_without_writing(cli, bucket,
 
 
 def test_fetcher_downloads_an_imported_snapshot_from_a_presigned_url(
-    cli, bucket, archive, encryption, snapshot_bytes, tmp_path
-):
+    cli: CommandLine,
+    bucket: CloudBucket,
+    archive: Archive,
+    encryption: dict[str, list[str]],
+    snapshot_bytes: bytes,
+    tmp_path: Path,
+) -> None:
     bucket.plant("old/etcd.db", snapshot_bytes)
     options = ("--store", bucket.url(PREFIX), "--cluster", "prod", "--recipient", *encryption["recipients"])
     run_json(cli, "snapshot", "import", "--object", "old/etcd.db", *options)
@@ -152,7 +172,9 @@ def test_fetcher_downloads_an_imported_snapshot_from_a_presigned_url(
     assert (tmp_path / fetcher.SNAPSHOT_FILE_NAME).read_bytes() == snapshot_bytes
 
 
-def test_list_suggests_a_working_url_if_the_prefix_is_omitted(cli, bucket, snapshot_bytes):
+def test_list_suggests_a_working_url_if_the_prefix_is_omitted(
+    cli: CommandLine, bucket: CloudBucket, snapshot_bytes: bytes
+) -> None:
     bucket.plant("etcd.db", snapshot_bytes)
     run_json(cli, "snapshot", "import", "--object", "etcd.db", "--no-encryption", "--store", bucket.url(PREFIX))
 
@@ -164,15 +186,20 @@ def test_list_suggests_a_working_url_if_the_prefix_is_omitted(cli, bucket, snaps
 @pytest.mark.parametrize(
     ("command", "status"), [(("snapshot", "list", "--store"), 78), (("watch",), 3)], ids=["list", "watch"]
 )
-def test_missing_bucket_is_an_error_and_not_an_empty_store(cli, bucket, command, status):
+def test_missing_bucket_is_an_error_and_not_an_empty_store(
+    cli: CommandLine, bucket: CloudBucket, command: tuple[str, ...], status: int
+) -> None:
     url = bucket.url(PREFIX).replace(bucket.root_url, f"{bucket.root_url}-missing")
 
     result = cli(*command, url, "-o", "json")
 
-    assert (result.status, result.error["code"]) == (status, "store.misconfigured")
+    assert result.status == status
+    assert result.error["code"] == "store.misconfigured"
 
 
-def test_config_check_reports_that_lifecycle_rules_were_not_checked(cli, bucket, tmp_path):
+def test_config_check_reports_that_lifecycle_rules_were_not_checked(
+    cli: CommandLine, bucket: CloudBucket, tmp_path: Path
+) -> None:
     (tmp_path / "etcd-dr.yaml").write_text(json.dumps({"stores": [{"name": "cloud", bucket.kind: bucket.settings}]}))
 
     checked_store = run_json(cli, "config", "check", "--store", "cloud")["asked_store"]
@@ -181,7 +208,7 @@ def test_config_check_reports_that_lifecycle_rules_were_not_checked(cli, bucket,
     assert "lifecycle rules were not checked" in checked_store["seen"]
 
 
-def test_undelete_does_not_claim_that_there_is_nothing_to_restore(cli, bucket):
+def test_undelete_does_not_claim_that_there_is_nothing_to_restore(cli: CommandLine, bucket: CloudBucket) -> None:
     result = cli("snapshot", "undelete", "--store", bucket.url(PREFIX), "-o", "json")
 
     assert result.status != 0

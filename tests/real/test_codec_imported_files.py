@@ -1,4 +1,4 @@
-"""Files of real members, inside and around a data directory: recognised by their bytes, imported, restored by etcd."""
+"""Detects, imports and restores the files of a real etcd member."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
 
-def there_and_back(directory: Path, file: Path) -> tuple[Snapshot, Path]:
-    """Import a file into a store of its own, and fetch it again."""
+def import_and_fetch(directory: Path, file: Path) -> tuple[Snapshot, Path]:
     directory.mkdir()
-    world = FakeEnvironment(directory, now=datetime.now(UTC))
-    world.encoder, world.decoder = EnvelopeEncoder(), EnvelopeDecoder()
-    imported = import_file(file, ImportRequest(taken_by="test"), world.catalog, dependencies=world.ports).snapshot
-    return imported, world.fetch(imported, directory / "fetched.db").path
+    env = FakeEnvironment(directory, now=datetime.now(UTC))
+    env.encoder = EnvelopeEncoder()
+    env.decoder = EnvelopeDecoder()
+    imported = import_file(file, ImportRequest(taken_by="test"), env.catalog, dependencies=env.ports).snapshot
+    return imported, env.fetch(imported, directory / "fetched.db").path
 
 
 def kind_of(path: Path) -> FileKind:
@@ -33,27 +33,34 @@ def kind_of(path: Path) -> FileKind:
 
 
 @pytest.mark.every_etcd
-def test_files_of_a_member_are_recognised_imported_and_restored(
+def test_member_files_are_detected_imported_and_restored(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, stock_tools: StockTools
 ) -> None:
-    """The raw database gets the trailer that etcdutl asks for; what another tool packed comes out bit for bit."""
+    """A raw database gets the checksum trailer that etcdutl requires. A compressed snapshot is preserved exactly."""
     cluster = fresh_cluster(size=1)
     with cluster.gateway() as gateway:
         revision = max(gateway.put_through(b"/imported/%d" % (number % 20), b"value " * 80) for number in range(60))
     saved = stock_tools.save_snapshot(cluster, tmp_path / "saved.db").read_bytes()
     cluster.stop()
-    member, packed = cluster.members[0].data_dir / "member", tmp_path / "Full-00000000-00000009-1692525600.gz"
+    member = cluster.members[0].data_dir / "member"
+    packed = tmp_path / "Full-00000000-00000009-1692525600.gz"
     packed.write_bytes(gzip.compress(saved))
 
-    raw, fetched = there_and_back(tmp_path / "raw", member / "snap/db")
-    full, unpacked = there_and_back(tmp_path / "full", packed)
+    raw, fetched = import_and_fetch(tmp_path / "raw", member / "snap/db")
+    full, unpacked = import_and_fetch(tmp_path / "full", packed)
     stock_tools.etcdutl("snapshot", "restore", fetched, "--data-dir", tmp_path / "restored")
 
-    ours, theirs = raw.manifest.database, stock_tools.snapshot_status(fetched)
-    assert (raw.is_verified, raw.manifest.labels["import.trailer"], ours.live_keys) == (True, "appended", 20)
-    assert (theirs["hash"], theirs["revision"], ours.revision) == (ours.status_hash, revision, revision)
+    database = raw.manifest.database
+    etcdutl_status = stock_tools.snapshot_status(fetched)
+    assert raw.is_verified
+    assert raw.manifest.labels["import.trailer"] == "appended"
+    assert database.live_keys == 20
+    assert etcdutl_status["hash"] == database.status_hash
+    assert etcdutl_status["revision"] == revision
+    assert database.revision == revision
     assert unpacked.read_bytes() == saved
-    assert (full.manifest.source.platform, len(full.manifest.topology)) == ("etcd-backup-restore", 1)
+    assert full.manifest.source.platform == "etcd-backup-restore"
+    assert len(full.manifest.topology) == 1
     assert kind_of(member / "snap/db").format is FileFormat.DATABASE
     assert {kind_of(path).description for path in member.glob("wal/*.wal")} == {"an etcd write-ahead log"}
     assert [kind_of(path).description for path in tmp_path.glob("restored/**/*.snap")] == ["a raft snapshot"]

@@ -1,4 +1,4 @@
-"""Data directories of real members: what their logs still have, and what they show of it."""
+"""Reads past key versions from the WAL in a real member's data directory."""
 
 from __future__ import annotations
 
@@ -18,44 +18,46 @@ from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded
 from real.snapshot_rig import compact_through
 
-Written = dict[tuple[bytes, int], bytes | None]
+Versions = dict[tuple[bytes, int], bytes | None]
 KEYS = [b"/registry/pods/shop/%d" % number for number in range(8)]
 
 
-def write(gateway: EtcdGateway, key: bytes, value: bytes | None, *, seen: int) -> int:
-    """Write a key as the API server does, or with None delete it; return the revision, 0 where it came too late."""
+def compare_and_swap(gateway: EtcdGateway, key: bytes, value: bytes | None, *, mod_revision: int) -> int:
+    """Write a key as the API server does, or delete it if `value` is None. Return the revision, or 0 on a conflict."""
     change = (
         {"requestDeleteRange": {"key": encoded(key)}}
         if value is None
         else {"requestPut": {"key": encoded(key), "value": encoded(value)}}
     )
-    condition = {"target": "MOD", "key": encoded(key), "mod_revision": str(seen)}
+    condition = {"target": "MOD", "key": encoded(key), "mod_revision": str(mod_revision)}
     read = {"requestRange": {"key": encoded(key)}}
-    said = gateway.call("/v3/kv/txn", {"compare": [condition], "success": [change], "failure": [read]})
-    return int(said["header"]["revision"]) if said.get("succeeded") else 0
+    response = gateway.call("/v3/kv/txn", {"compare": [condition], "success": [change], "failure": [read]})
+    return int(response["header"]["revision"]) if response.get("succeeded") else 0
 
 
-def write_much(gateway: EtcdGateway, *, rounds: int) -> Written:
-    """Write as two API servers that are in each other's way, and return what came to pass."""
-    chance, seen, written = random.Random(7), dict.fromkeys(KEYS, 0), {}
+def write_with_conflicts(gateway: EtcdGateway, *, rounds: int) -> Versions:
+    """Write like two competing API servers, and return the successful writes."""
+    generator = random.Random(7)
+    mod_revisions = dict.fromkeys(KEYS, 0)
+    written = {}
     for number in range(rounds):
-        key = chance.choice(KEYS)
+        key = generator.choice(KEYS)
         for value in (b"%d a" % number, b"%d b" % number)[: 1 + (number % 9 == 0)]:
-            wanted = None if seen[key] and number % 7 == 0 else value
-            if revision := write(gateway, key, wanted, seen=seen[key]):
-                written[key, revision] = wanted
-                last = revision if wanted else 0
-        seen[key] = last
+            new_value = None if mod_revisions[key] and number % 7 == 0 else value
+            if revision := compare_and_swap(gateway, key, new_value, mod_revision=mod_revisions[key]):
+                written[key, revision] = new_value
+                last = revision if new_value else 0
+        mod_revisions[key] = last
     return written
 
 
-def as_written(changes: Iterator[KeyVersion]) -> Written:
-    return {(each.key, each.revision): each.value for each in changes if each.key != b"/last"}
+def by_key_and_revision(changes: Iterator[KeyVersion]) -> Versions:
+    return {(version.key, version.revision): version.value for version in changes if version.key != b"/last"}
 
 
 @contextmanager
-def later_half(directory: Path) -> Iterator[WalHistory]:
-    """Lend what is known when etcd has deleted the first files: it does so after 320 MB, which takes too long."""
+def open_second_half_of_wal(directory: Path) -> Iterator[WalHistory]:
+    """Simulate a WAL whose first files were purged. etcd does that only after 320 MB, which is too slow for a test."""
     database = directory / "member" / "snap" / "db"
     status = boltdb.examine(database).status
     assert status is not None
@@ -64,50 +66,56 @@ def later_half(directory: Path) -> Iterator[WalHistory]:
         boltdb.open_versions(database) as versions,
     ):
         del log.steps[: len(log.steps) // 2]
-        log.first, log.is_complete = log.steps[0][0], False
+        log.first = log.steps[0][0]
+        log.is_complete = False
         yield WalHistory(log, versions, applied=status.consistent_index or 0)
 
 
 @pytest.mark.quick
 @pytest.mark.every_etcd
-def test_compacted_versions_are_still_in_the_log(
+def test_compacted_versions_are_read_from_the_wal(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
 ) -> None:
-    """Of a running member, of a copy without a database, and where the first files of the log are gone.
+    """Covers a running member, a copy without a database, a restored member and a purged WAL.
 
-    The log of a restored member begins at 1 like a new cluster's, and knows nothing of the keys that were restored.
+    A restored member's WAL starts at index 1 like that of a new cluster, but does not contain the restored keys.
     """
-    cluster, notes = fresh_cluster(size=1), list[str]()
+    cluster = fresh_cluster(size=1)
+    notes = list[str]()
     with cluster.gateway() as gateway:
-        written = write_much(gateway, rounds=150)
+        written = write_with_conflicts(gateway, rounds=150)
         compact_through(gateway, max(revision for _, revision in written))
         written[b"/late", late := gateway.put(b"/late", b"1")] = b"1"
-        gateway.put(b"/last", b"1")  # whether it is committed stands behind it in the log, or not yet
+        gateway.put(b"/last", b"1")  # The WAL may not record the commit of the last entry yet.
     directory = cluster.members[0].data_dir
 
     with opened(directory) as versions:
-        assert as_written(versions.changes()) == written
+        assert by_key_and_revision(versions.changes()) == written
         key, revision = next(pair for pair, value in written.items() if value is None)
-        last = max(each for each_key, each in written if each_key == key and each < revision)
-        assert (versions.versions_at({key: revision - 1})[key].value, versions.versions_at({key: revision})) == (
-            written[key, last],
-            {},
+        last = max(
+            other_revision for other_key, other_revision in written if other_key == key and other_revision < revision
         )
-        alive = {*versions.keys(), b"/last"}
+        assert versions.versions_at({key: revision - 1})[key].value == written[key, last]
+        assert versions.versions_at({key: revision}) == {}
+        live_keys = {*versions.keys(), b"/last"}
 
     copy = shutil.copytree(directory, tmp_path / "copy")
     (copy / "member" / "snap" / "db").unlink()
     with opened(copy, notes=notes) as versions:
-        assert (as_written(versions.changes()), len(notes)) == (written, 1)
+        assert by_key_and_revision(versions.changes()) == written
+        assert len(notes) == 1
 
-    snapshot, restored = stock_tools.save_snapshot(cluster, tmp_path / "db"), tmp_path / "restored"
+    snapshot = stock_tools.save_snapshot(cluster, tmp_path / "db")
+    restored = tmp_path / "restored"
     stock_tools.etcdutl("snapshot", "restore", snapshot, "--data-dir", restored)
     with opened(restored) as versions, open_wal(restored / "member" / "wal", stop=lambda: None) as log:
-        assert (as_written(versions.changes()), set(versions.keys())) == ({(b"/late", late): b"1"}, alive)
-        assert (log.first, log.is_complete) == (1, False)
+        assert by_key_and_revision(versions.changes()) == {(b"/late", late): b"1"}
+        assert set(versions.keys()) == live_keys
+        assert log.first == 1
+        assert log.is_complete is False
 
     cluster.stop()
-    with later_half(directory) as versions:
-        found = as_written(versions.changes())
-    assert found.items() <= written.items()
-    assert len(found) > len(written) // 2 - 5
+    with open_second_half_of_wal(directory) as versions:
+        remaining = by_key_and_revision(versions.changes())
+    assert remaining.items() <= written.items()
+    assert len(remaining) > len(written) // 2 - 5

@@ -1,4 +1,4 @@
-"""The doctor on nodes behind real sshd: a good site, one thing wrong at a time, and nodes that hang."""
+"""Runs `etcd-dr doctor` through a real sshd against healthy, faulty and hanging nodes."""
 
 from __future__ import annotations
 
@@ -20,14 +20,15 @@ from real.slow_machine import SLOWNESS_IS_NO_FINDING
 from scenarios.documented_json import differences, examples
 
 HANG_SECONDS = 120.0
-"""What hangs here hangs for so long, or for ever."""
+"""The minimum duration of a simulated hang."""
 
 
 class Doctor:
-    """The command beside one control plane; `document` and `findings` are of its last look."""
+    """Runs the command against one control plane. `document` and `findings` hold the result of the last run."""
 
     def __init__(self, plane: Plane, directory: Path) -> None:
-        self.plane, tls = plane, plane.cluster.client_tls
+        self.plane = plane
+        tls = plane.cluster.client_tls
         files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
         etcd = {"endpoints": list(plane.cluster.endpoints), **files}
         health = {"timeout": "10s", "thresholds": SLOWNESS_IS_NO_FINDING}
@@ -37,21 +38,29 @@ class Doctor:
         self.config.write_text(json.dumps({"clusters": [cluster], "stores": stores, "encryption": {"enabled": False}}))
         self.cli = CommandLine(directory, {"PATH": os.environ["PATH"]})
 
-    def look(self, *words: object) -> dict[str, dict[str, Any]]:
-        """Return the first finding of each code; some late heartbeats in the log are a busy machine's."""
-        done = self.cli("doctor", "--config", self.config, "--no-snapshots", "-o", "json", "--timeout", "20s", *words)
-        assert done.out, done.err
-        assert done.status == done.document["exit_status"]
-        self.document, self.findings = done.document, done.document["findings"]
-        return {each["code"]: each for each in reversed(self.findings) if each["code"] != "log.slow_disk"}
+    def run(self, *arguments: object) -> dict[str, dict[str, Any]]:
+        """Return the first finding for each code, except for the slow-disk warnings of a busy machine."""
+        result = self.cli(
+            "doctor", "--config", self.config, "--no-snapshots", "-o", "json", "--timeout", "20s", *arguments
+        )
+        assert result.out, result.err
+        assert result.status == result.document["exit_status"]
+        self.document = result.document
+        self.findings = result.document["findings"]
+        return {finding["code"]: finding for finding in reversed(self.findings) if finding["code"] != "log.slow_disk"}
 
-    def found(self, *codes: str, alone: bool = False) -> dict[str, dict[str, Any]]:
-        """Return the first look that saw these: elections pass, and an etcd that ends again and again runs between."""
-        return until(self.look, lambda found: found.keys() == set(codes) if alone else found.keys() >= set(codes))
+    def wait_for_findings(self, *codes: str, exactly: bool = False) -> dict[str, dict[str, Any]]:
+        """Poll until these codes are reported. Elections and crash loops make the findings vary between runs."""
+        if exactly:
+            return until(self.run, lambda findings: findings.keys() == set(codes))
+        return until(self.run, lambda findings: findings.keys() >= set(codes))
+
+    def wait_until_healthy(self) -> None:
+        until(self.run, lambda findings: not findings)
 
 
 @pytest.fixture
-def pods(static_pod_control_plane: Callable[..., Plane], tmp_path: Path) -> Doctor:
+def doctor(static_pod_control_plane: Callable[..., Plane], tmp_path: Path) -> Doctor:
     return Doctor(static_pod_control_plane(size=3), tmp_path)
 
 
@@ -60,72 +69,75 @@ def manifests(doctor: Doctor, name: str) -> Path:
 
 
 @pytest.mark.matrix
-def test_members_are_asked_without_a_check_of_their_certificates(pods: Doctor, tmp_path: Path) -> None:
-    """With the authority of another cluster they are refused, and asked once nobody checks."""
-    other = ("--cacert", authority_in(tmp_path / "other").ca)
+def test_skipping_tls_verification_reaches_members_despite_a_wrong_ca(doctor: Doctor, tmp_path: Path) -> None:
+    wrong_ca = ("--cacert", authority_in(tmp_path / "other").ca)
 
-    refused, asked = pods.look(*other), pods.look(*other, "--insecure-skip-tls-verify")
+    verified = doctor.run(*wrong_ca)
+    unverified = doctor.run(*wrong_ca, "--insecure-skip-tls-verify")
 
-    assert refused["endpoint.unreachable"]["evidence"]["error_code"] == "etcd.tls"
-    assert "endpoint.unreachable" not in asked
+    assert verified["endpoint.unreachable"]["evidence"]["error_code"] == "etcd.tls"
+    assert "endpoint.unreachable" not in unverified
 
 
-def test_good_site_then_troubles_then_nodes_that_hang(pods: Doctor) -> None:
-    """Nothing is found where nothing is wrong, each symptom with its remedy, and nobody waits for what hangs."""
-    pods.found(alone=True)
-    assert pods.document["has_quorum"] is True
-    assert all(node["etcd_running"] is True and node["member_id"] for node in pods.document["nodes"])
-    assert list(differences(examples()["doctor over ssh"], pods.document)) == []
-    pods.look("--node", "m2")
-    assert [node["name"] for node in pods.document["nodes"]] == ["m2"]
+def test_diagnoses_healthy_faulty_and_hanging_static_pod_nodes(doctor: Doctor) -> None:
+    doctor.wait_until_healthy()
+    assert doctor.document["has_quorum"] is True
+    assert all(node["etcd_running"] is True and node["member_id"] for node in doctor.document["nodes"])
+    assert list(differences(examples()["doctor over ssh"], doctor.document)) == []
+    doctor.run("--node", "m2")
+    assert [node["name"] for node in doctor.document["nodes"]] == ["m2"]
 
-    plane, data_dir = pods.plane, pods.plane.cluster.member("m3").data_dir
-    (manifests(pods, "m2") / "etcd.yaml.bak").write_bytes((manifests(pods, "m2") / "etcd.yaml").read_bytes())
+    plane = doctor.plane
+    data_dir = doctor.plane.cluster.member("m3").data_dir
+    (manifests(doctor, "m2") / "etcd.yaml.bak").write_bytes((manifests(doctor, "m2") / "etcd.yaml").read_bytes())
     (plane.directory / "m1" / "kubelet" / "crictl-fails").write_text('dial unix containerd.sock: connect: refused"')
     data_dir.chmod(0o755)
-    found = pods.found("pod.twice", "host.runtime", "data.mode", alone=True)
-    assert "etcd.yaml.bak" in found["pod.twice"]["next_step"]
-    assert "containerd.sock" in found["host.runtime"]["summary"]
-    assert found["data.mode"]["next_step"].endswith(f"'chmod 700 {data_dir}'")
+    findings = doctor.wait_for_findings("pod.twice", "host.runtime", "data.mode", exactly=True)
+    assert "etcd.yaml.bak" in findings["pod.twice"]["next_step"]
+    assert "containerd.sock" in findings["host.runtime"]["summary"]
+    assert findings["data.mode"]["next_step"].endswith(f"'chmod 700 {data_dir}'")
 
     (plane.directory / "m1" / "kubelet" / "crictl-hangs").touch()
     plane.hosts["m3"].cut()
     with plane.hosts["m2"].frozen():
-        begun, found = time.monotonic(), pods.look()
-        assert time.monotonic() - begun < HANG_SECONDS
-    assert {each["member"] for each in pods.findings if each["code"] == "host.unreachable"} == {"m2", "m3"}
-    assert "crictl timed out" in found["host.runtime"]["summary"]
+        started = time.monotonic()
+        findings = doctor.run()
+        assert time.monotonic() - started < HANG_SECONDS
+    assert {finding["member"] for finding in doctor.findings if finding["code"] == "host.unreachable"} == {"m2", "m3"}
+    assert "crictl timed out" in findings["host.runtime"]["summary"]
 
 
 @pytest.mark.matrix
-def test_manifest_that_was_moved_and_a_database_that_is_damaged(pods: Doctor) -> None:
-    """The first is found where it lies; the second is told by the log's own words."""
-    plane = pods.plane
-    away = manifests(pods, "m3").parent / "etcd.yaml"
-    (manifests(pods, "m3") / "etcd.yaml").rename(away)
+def test_diagnoses_a_moved_manifest_and_a_damaged_database(doctor: Doctor) -> None:
+    plane = doctor.plane
+    moved = manifests(doctor, "m3").parent / "etcd.yaml"
+    (manifests(doctor, "m3") / "etcd.yaml").rename(moved)
 
-    found = pods.found("pod.etcd_missing", "quorum.no_tolerance")
+    findings = doctor.wait_for_findings("pod.etcd_missing", "quorum.no_tolerance")
 
-    assert "mv /mnt/kubernetes/etcd.yaml /mnt/kubernetes/manifests/etcd.yaml" in found["pod.etcd_missing"]["next_step"]
-    assert found["quorum.no_tolerance"]["severity"] == "warning"
+    assert (
+        "mv /mnt/kubernetes/etcd.yaml /mnt/kubernetes/manifests/etcd.yaml" in findings["pod.etcd_missing"]["next_step"]
+    )
+    assert findings["quorum.no_tolerance"]["severity"] == "warning"
 
     member = plane.cluster.member("m1")
     with (member.data_dir / "member" / "snap" / "db").open("r+b") as file:
         file.write(b"\xff" * 16384)
     member.kill()
 
-    damaged = pods.found("log.database_damaged", "quorum.lost")["log.database_damaged"]
+    damaged = doctor.wait_for_findings("log.database_damaged", "quorum.lost")["log.database_damaged"]
 
     assert "invalid database" in damaged["evidence"]["line"]
     assert "etcd-dr recover plan --config" in damaged["next_step"]
 
 
 @pytest.mark.matrix
-def test_units_and_what_befalls_them(systemd_control_plane: Callable[..., Plane], tmp_path: Path) -> None:
-    """A good site; then a fence that a recovery left, and a unit that ends again and again for its flags."""
+def test_diagnoses_a_leftover_fence_and_an_unknown_flag_under_systemd(
+    systemd_control_plane: Callable[..., Plane], tmp_path: Path
+) -> None:
     plane = systemd_control_plane(size=3)
     doctor = Doctor(plane, tmp_path)
-    doctor.found(alone=True)
+    doctor.wait_until_healthy()
 
     plane.control.nodes[0].stop_etcd(recovery_id="r7", deadline=20)
     unit = plane.directory / "m2" / "units" / "etcd.service"
@@ -133,9 +145,9 @@ def test_units_and_what_befalls_them(systemd_control_plane: Callable[..., Plane]
     systemctl.ask(str(plane.directory / "m2" / "manager" / "systemd.sock"), ["systemctl", "daemon-reload"])
     plane.cluster.member("m2").kill()
 
-    found = doctor.found("recovery.fence", "log.flag_unknown", "quorum.lost")
+    findings = doctor.wait_for_findings("recovery.fence", "log.flag_unknown", "quorum.lost")
 
-    assert "recover abort --config" in found["recovery.fence"]["next_step"]
-    assert found["recovery.fence"]["member"] == "m1"
-    assert found["log.flag_unknown"]["member"] == "m2"
-    assert found["quorum.lost"]["severity"] == "critical"
+    assert "recover abort --config" in findings["recovery.fence"]["next_step"]
+    assert findings["recovery.fence"]["member"] == "m1"
+    assert findings["log.flag_unknown"]["member"] == "m2"
+    assert findings["quorum.lost"]["severity"] == "critical"

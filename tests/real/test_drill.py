@@ -1,4 +1,4 @@
-"""Drills over real parts: a real cluster's snapshot, etcd's own tools, and a real etcd on what they restore."""
+"""Runs drills with a real cluster's snapshot, etcd's restore tool and a real etcd server."""
 
 from __future__ import annotations
 
@@ -25,84 +25,89 @@ from scenarios.documented_json import differences, examples
 @pytest.fixture
 def cluster(fresh_cluster: Callable[..., LocalCluster]) -> LocalCluster:
     """One member with a history, a compaction and a deletion."""
-    made = fresh_cluster(size=1, quota_bytes=2 << 20)
-    with made.gateway() as gateway:
+    cluster = fresh_cluster(size=1, quota_bytes=2 << 20)
+    with cluster.gateway() as gateway:
         for number in range(90):
             gateway.put_through(b"/registry/%d" % (number % 60), os.urandom(100))
         gateway.call("/v3/kv/compaction", {"revision": "45", "physical": True})
         gateway.call("/v3/kv/deleterange", {"key": encoded(b"/registry/7")})
-    return made
+    return cluster
 
 
 @pytest.fixture
-def rooms(tmp_path: Path) -> Path:
+def scratch_dir(tmp_path: Path) -> Path:
     directory = tmp_path / "rooms"
     directory.mkdir()
     return directory
 
 
 @pytest.fixture
-def cli(cluster: LocalCluster, tmp_path: Path, rooms: Path) -> CommandLine:
+def cli(cluster: LocalCluster, tmp_path: Path, scratch_dir: Path) -> CommandLine:
     """A command line that finds only the programs of this test's version."""
-    made = command_line(cluster, tmp_path)
+    cli = command_line(cluster, tmp_path)
     programs = str(cluster.binaries.etcd.parent)
-    made.environment |= {"ETCD_DR_TEST_ETCD_DIRS": programs, "ETCD_DR_SCRATCH_DIR": str(rooms), "PATH": ""}
-    return made
+    cli.environment |= {"ETCD_DR_TEST_ETCD_DIRS": programs, "ETCD_DR_SCRATCH_DIR": str(scratch_dir), "PATH": ""}
+    return cli
 
 
-def drilled(cli: CommandLine) -> dict[str, Any]:
-    done = cli("drill", "run", "-o", "json")
-    assert done.status == 0, done.err + done.out
-    assert {check["passed"] for check in done.document["checks"]} == {True}
-    return done.document
+def run_passing_drill(cli: CommandLine) -> dict[str, Any]:
+    result = cli("drill", "run", "-o", "json")
+    assert result.status == 0, result.err + result.out
+    assert {check["passed"] for check in result.document["checks"]} == {True}
+    return result.document
 
 
 @pytest.mark.quick
 @pytest.mark.every_etcd
-def test_snapshot_is_restored_started_and_compared(cluster: LocalCluster, cli: CommandLine, rooms: Path) -> None:
-    """Every version, with its own tool and server; without them there is no proof, and a word of where they lack."""
+def test_snapshot_is_restored_started_and_compared(cluster: LocalCluster, cli: CommandLine, scratch_dir: Path) -> None:
+    """Each version uses its own binaries. If they are missing, the error lists the searched directories."""
     assert cli("snapshot", "save").status == 0
-    lacking = cli("drill", "run", "-o", "json", environment={"ETCD_DR_TEST_ETCD_DIRS": str(rooms)})
-    assert (lacking.status, lacking.error["code"], str(rooms) in lacking.error["message"]) == (69, "tool.missing", True)
+    without_tools = cli("drill", "run", "-o", "json", environment={"ETCD_DR_TEST_ETCD_DIRS": str(scratch_dir)})
+    assert without_tools.status == 69
+    assert without_tools.error["code"] == "tool.missing"
+    assert str(scratch_dir) in without_tools.error["message"]
     assert cli("drill", "list", "-o", "json").document["drills"] == []
 
-    done, listing = drilled(cli), cli("drill", "list", "-o", "json").document
+    drill = run_passing_drill(cli)
+    listing = cli("drill", "list", "-o", "json").document
 
     [listed] = listing["drills"]
-    assert done["proof"]["drill"]["started_with"] == cluster.binaries.version
-    assert (listed["proof"], listed["snapshot"]["level"], list(rooms.iterdir())) == (done["proof"], "restorable", [])
-    assert [*differences(examples()["drill run"], done), *differences(examples()["drill list"], listing)] == []
+    assert drill["proof"]["drill"]["started_with"] == cluster.binaries.version
+    assert listed["proof"] == drill["proof"]
+    assert listed["snapshot"]["level"] == "restorable"
+    assert list(scratch_dir.iterdir()) == []
+    assert [*differences(examples()["drill run"], drill), *differences(examples()["drill list"], listing)] == []
 
 
-def test_short_leases_a_full_database_and_users_do_no_harm(
+def test_drill_passes_with_short_leases_a_full_database_and_authentication(
     cluster: LocalCluster, cli: CommandLine, stock_tools: StockTools
 ) -> None:
-    """A drill compares at the revision of the snapshot, only reads, and has a certificate of root."""
-    for words in ("user add root --new-user-password=secret", "user grant-role root root"):
-        stock_tools.etcdctl(cluster, *words.split())
+    """A drill compares at the snapshot's revision, only reads, and uses a certificate for the root user."""
+    stock_tools.etcdctl(cluster, "user", "add", "root", "--new-user-password=secret")
+    stock_tools.etcdctl(cluster, "user", "grant-role", "root", "root")
     write_leased(cluster, keys=50)
     assert cli("snapshot", "save").status == 0
-    drilled(cli)
+    run_passing_drill(cli)
 
     with cluster.gateway() as gateway:
         while has_room(gateway, b"/big", os.urandom(50_000)):
             pass
     stock_tools.etcdctl(cluster, "auth", "enable")
     assert cli("snapshot", "save").status == 0
-    drilled(cli)
+    run_passing_drill(cli)
 
 
 def write_leased(cluster: LocalCluster, *, keys: int) -> None:
-    """Write keys that live for two seconds, under another lease where the first one ran out before it was used."""
+    """Write keys with a 2 s lease. If the lease expires before it is used, grant another."""
     with cluster.gateway() as gateway:
         while True:
             leased = {"value": encoded(b"x"), "lease": gateway.call("/v3/lease/grant", {"TTL": "2"})["ID"]}
-            # At once, because it must not run out before it is used.
+            # Use one transaction, because the lease expires soon.
             puts = [{"requestPut": {"key": encoded(b"/leased/%d" % number), **leased}} for number in range(keys)]
             try:
                 gateway.call("/v3/kv/txn", {"success": puts})
-            except EtcdError as refusal:
-                if "lease not found" not in refusal.message:
+            except EtcdError as error:
+                if "lease not found" not in error.message:
                     raise
             else:
                 return
@@ -111,27 +116,27 @@ def write_leased(cluster: LocalCluster, *, keys: int) -> None:
 def test_snapshot_of_a_recovered_cluster_is_drilled(
     cluster: LocalCluster, cli: CommandLine, stock_tools: StockTools, tmp_path: Path
 ) -> None:
-    """A bumped revision leaves a record without a key, which counts among the keys and is never shown by a Range."""
+    """A revision bump leaves a record without a key, which is counted as a key but never returned by Range."""
     saved = stock_tools.save_snapshot(cluster, tmp_path / "saved.db")
     bump = ("--bump-revision=1000000", "--mark-compacted", f"--data-dir={tmp_path / 'bumped'}")
     stock_tools.etcdutl("snapshot", "restore", saved, *bump)
     assert cli("snapshot", "import", tmp_path / "bumped/member/snap/db").status == 0
 
-    drilled(cli)
+    run_passing_drill(cli)
 
 
 def is_running(pid: int) -> bool:
-    """Tell whether a process runs; one that has ended stays listed until whoever inherited it looks."""
+    """Return whether a process is running. An exited process remains a zombie until it is reaped."""
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return False
 
 
-def hanging_drill(
+def start_hanging_drill(
     cli: CommandLine, binaries: EtcdBinaries, *hanging: str
 ) -> tuple[subprocess.Popen[bytes], psutil.Process]:
-    """Start a drill for which these programs tell their version and else never end; return both processes."""
+    """Start a drill in which the specified programs hang. Return the drill and the hanging process."""
     tools = cli.directory / hanging[0]
     tools.mkdir()
     os.mkfifo(tools / "started")
@@ -145,24 +150,26 @@ def hanging_drill(
     return child, psutil.Process(int((tools / "started").read_text()))
 
 
-def test_nothing_outlives_a_drill_that_is_stopped_or_killed(
-    cluster: LocalCluster, cli: CommandLine, rooms: Path
+def test_terminated_or_killed_drill_leaves_no_processes_or_files(
+    cluster: LocalCluster, cli: CommandLine, scratch_dir: Path
 ) -> None:
-    """SIGTERM while the tool runs leaves nothing. SIGKILL takes etcd along, the next drill the room."""
+    """SIGTERM cleans up immediately. SIGKILL also kills etcd, and the next drill removes the scratch directory."""
     assert cli("snapshot", "save").status == 0
 
-    child, tool = hanging_drill(cli, cluster.binaries, "etcdutl", "etcdctl")
+    child, tool = start_hanging_drill(cli, cluster.binaries, "etcdutl", "etcdctl")
     child.terminate()
-    assert (child.wait(), is_running(tool.pid), list(rooms.iterdir())) == (130, False, [])
+    assert child.wait() == 130
+    assert not is_running(tool.pid)
+    assert list(scratch_dir.iterdir()) == []
     assert cli("drill", "list", "-o", "json").document["drills"] == []
 
-    child, etcd = hanging_drill(cli, cluster.binaries, "etcd")
+    child, etcd = start_hanging_drill(cli, cluster.binaries, "etcd")
     child.kill()
     child.wait()
     cluster.members[0].wait_until(lambda: not is_running(etcd.pid), deadline_seconds=120)
-    assert len(list(rooms.iterdir())) == 1
-    drilled(cli)
-    assert list(rooms.iterdir()) == []
+    assert len(list(scratch_dir.iterdir())) == 1
+    run_passing_drill(cli)
+    assert list(scratch_dir.iterdir()) == []
 
 
 def configure(cluster: LocalCluster, directory: Path, *, key: str, recipient: str) -> None:
@@ -173,9 +180,9 @@ def configure(cluster: LocalCluster, directory: Path, *, key: str, recipient: st
         "cert": str(tls.certificate),
         "key": str(tls.key),
     }
-    described = {"name": "prod", "store": "here", "etcd": etcd, "schedule": {"cron": "@hourly"}}
+    cluster_settings = {"name": "prod", "store": "here", "etcd": etcd, "schedule": {"cron": "@hourly"}}
     document = {
-        "clusters": [{**described, "retention": {"keep_last": 1}}],
+        "clusters": [{**cluster_settings, "retention": {"keep_last": 1}}],
         "stores": [{"name": "here", "directory": {"path": str(directory / "store")}}],
         "encryption": {"recipients": [recipient], "identity_files": [str(directory / key)]},
         "tools": {"directories": [str(cluster.binaries.etcd.parent)]},
@@ -184,8 +191,11 @@ def configure(cluster: LocalCluster, directory: Path, *, key: str, recipient: st
     (directory / "etcd-dr.yaml").write_text(yaml.safe_dump(document))
 
 
-def test_old_key_is_asked_for_until_no_snapshot_needs_it(cluster: LocalCluster, tmp_path: Path) -> None:
-    """As docs/how-to/rotate-the-encryption-key.md has it: a drill with the new key lets retention remove the last one under the old key."""
+def test_old_key_is_reported_until_no_snapshot_needs_it(cluster: LocalCluster, tmp_path: Path) -> None:
+    """Follows docs/how-to/rotate-the-encryption-key.md.
+
+    After a drill with the new key, retention can remove the last snapshot that needs the old key.
+    """
     cli = CommandLine(tmp_path)
     old, new = (cli("keygen", "--to", tmp_path / f"{name}.key").out.strip() for name in ("old", "new"))
     cli("keygen", "--signing", "--to", tmp_path / "signing")
@@ -196,22 +206,23 @@ def test_old_key_is_asked_for_until_no_snapshot_needs_it(cluster: LocalCluster, 
     configure(cluster, tmp_path, key="new.key", recipient=new)
     before = cli("readiness", "-o", "json").document
     assert cli("snapshot", "save").status == 0
-    kept = cli("readiness", "-o", "json").document
-    made = cli("kit", "create", tmp_path / "kit")
-    checked = {each["name"]: each for each in cli("kit", "check", tmp_path / "kit", "-o", "json").document["checks"]}
+    after_save = cli("readiness", "-o", "json").document
+    kit = cli("kit", "create", tmp_path / "kit")
+    checks = {check["name"]: check for check in cli("kit", "check", tmp_path / "kit", "-o", "json").document["checks"]}
     assert cli("snapshot", "prune", "--yes").status == 0
-    spared = cli("snapshot", "list")
+    listing_before_drill = cli("snapshot", "list")
     assert cli("drill", "run").status == 0
     assert cli("snapshot", "prune", "--yes").status == 0
-    done = cli("snapshot", "list", "-o", "json").document
+    final_listing = cli("snapshot", "list", "-o", "json").document
 
-    assert "key.not_at_hand" in [each["code"] for each in before["reasons"]]
-    (older,) = [each for each in kept["reasons"] if each["code"] == "key.of_older"]
+    assert "key.not_at_hand" in [reason["code"] for reason in before["reasons"]]
+    (older,) = [reason for reason in after_save["reasons"] if reason["code"] == "key.of_older"]
     assert old in older["summary"]
     assert "the latest successful drill" in older["summary"]
-    assert old in made.out
+    assert old in kit.out
     assert old in (tmp_path / "kit" / "RECOVER.md").read_text()
-    assert (checked["key"]["result"], checked["all snapshots"]["result"]) == ("passed", "warning")
-    assert old in spared.out
-    assert len(done["snapshots"]) == 1
-    assert done["needed_keys"] == []
+    assert checks["key"]["result"] == "passed"
+    assert checks["all snapshots"]["result"] == "warning"
+    assert old in listing_before_drill.out
+    assert len(final_listing["snapshots"]) == 1
+    assert final_listing["needed_keys"] == []

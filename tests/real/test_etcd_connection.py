@@ -1,4 +1,4 @@
-"""What only real etcd shows of a connection: why a handshake fails, each kind of endpoint, and streams that break."""
+"""Tests TLS failures, endpoint types and broken streams against a real etcd."""
 
 from __future__ import annotations
 
@@ -18,29 +18,30 @@ from fakes.etcd_section import HeldClock, authority_in, connected
 from real.peers.local_cluster import LocalCluster
 
 MEMBERS = 1
-SECONDS = 120.0
+TIMEOUT_SECONDS = 120.0
 YESTERDAY = datetime.now(UTC) - timedelta(days=1)
-PAST = {"serves": False, "valid_from": YESTERDAY - timedelta(days=9), "valid_until": YESTERDAY}
+EXPIRED_CLIENT = {"serves": False, "valid_from": YESTERDAY - timedelta(days=9), "valid_until": YESTERDAY}
 
 
-def member_id(cluster: LocalCluster, url: str = "", **changes: Any) -> int:
-    with connected(url or cluster.endpoints[0], **{"tls": cluster.client_tls, **changes}) as member:
-        unpinned_id = member.status(deadline=SECONDS).member_id
+def member_id(cluster: LocalCluster, url: str = "", **overrides: Any) -> int:
+    with connected(url or cluster.endpoints[0], **{"tls": cluster.client_tls, **overrides}) as member:
+        unpinned_id = member.status(deadline=TIMEOUT_SECONDS).member_id
         member.pin(unpinned_id)  # a pinned connection takes another route, and must accept the same certificates
-        return member.status(deadline=SECONDS).member_id
+        return member.status(deadline=TIMEOUT_SECONDS).member_id
 
 
-def refusal(cluster: LocalCluster, url: str = "", **changes: Any) -> TlsRefused:
+def expect_tls_error(cluster: LocalCluster, url: str = "", **overrides: Any) -> TlsRefused:
     with pytest.raises(TlsRefused) as caught:
-        member_id(cluster, url, **changes)
+        member_id(cluster, url, **overrides)
     assert caught.value.subject == (url or cluster.endpoints[0])
     return caught.value
 
 
 @pytest.mark.every_etcd
-def test_failed_handshake_is_named_with_its_true_cause(shared_cluster: LocalCluster, tmp_path: Path) -> None:
-    """gRPC only knows that a socket closed. Versions differ in their TLS alerts; the explanations do not."""
-    foreign, old = authority_in(tmp_path).issue("foreign", serves=False), shared_cluster.authority.issue("old", **PAST)
+def test_failed_handshake_is_reported_with_its_cause(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+    """gRPC reports only a closed socket. The diagnosis must not depend on the TLS alerts of an etcd version."""
+    foreign = authority_in(tmp_path).issue("foreign", serves=False)
+    old = shared_cluster.authority.issue("old", **EXPIRED_CLIENT)
     causes = {
         "authority": ({"cacert": foreign.ca}, [foreign.ca]),
         "client-missing": ({"cert": None, "key": None}, []),
@@ -50,36 +51,37 @@ def test_failed_handshake_is_named_with_its_true_cause(shared_cluster: LocalClus
         "plain-against-tls": ({"url": shared_cluster.endpoints[0].replace("https", "http")}, []),
     }
 
-    for reason, (changes, named) in causes.items():
-        error = refusal(shared_cluster, **changes)
+    for reason, (overrides, details) in causes.items():
+        error = expect_tls_error(shared_cluster, **overrides)
         assert error.context["reason"] == reason
-        assert all(str(each) in error.message for each in named)
-    with connected(shared_cluster.endpoints[0], cacert=old.ca) as member, pytest.raises(TlsRefused) as in_a_stream:
-        list(member.snapshot(stall_deadline=SECONDS, total_deadline=SECONDS))
-    assert in_a_stream.value.context["reason"] == "client-missing"
+        assert all(str(detail) in error.message for detail in details)
+    with connected(shared_cluster.endpoints[0], cacert=old.ca) as member, pytest.raises(TlsRefused) as stream_error:
+        list(member.snapshot(stall_deadline=TIMEOUT_SECONDS, total_deadline=TIMEOUT_SECONDS))
+    assert stream_error.value.context["reason"] == "client-missing"
 
 
-def test_name_in_the_certificate_is_that_of_the_endpoint_or_the_configured_one(shared_cluster: LocalCluster) -> None:
+def test_certificate_is_checked_against_the_host_or_the_configured_name(shared_cluster: LocalCluster) -> None:
     by_name = shared_cluster.endpoints[0].replace("127.0.0.1", "localhost")
 
     assert member_id(shared_cluster, by_name) == member_id(shared_cluster, server_name="localhost") > 0
 
 
 def test_rotated_client_certificate_is_used_by_the_next_connection(shared_cluster: LocalCluster) -> None:
-    files = shared_cluster.authority.issue("rotates", **PAST)
-    refusal(shared_cluster, tls=files)
+    files = shared_cluster.authority.issue("rotates", **EXPIRED_CLIENT)
+    expect_tls_error(shared_cluster, tls=files)
 
     shared_cluster.authority.issue("rotates", serves=False)
 
     assert member_id(shared_cluster, tls=files)
 
 
-def test_plain_and_ipv6_listeners_are_spoken_to(fresh_cluster: Callable[..., LocalCluster]) -> None:
-    """https:// where nothing but plain HTTP is served is told from a member that is down."""
-    cluster, [port] = fresh_cluster(size=1), free_ports(1)
+def test_connects_to_plain_http_and_ipv6_listeners(fresh_cluster: Callable[..., LocalCluster]) -> None:
+    """Using https:// for a plain HTTP listener is distinguished from a member that is down."""
+    cluster = fresh_cluster(size=1)
+    [port] = free_ports(1)
     member = cluster.members[0]
     urls = [f"http://127.0.0.1:{port}", member.endpoint]
-    with suppress(OSError), socket.create_server(("::1", 0), family=socket.AF_INET6):  # where this machine has it
+    with suppress(OSError), socket.create_server(("::1", 0), family=socket.AF_INET6):  # Only if IPv6 is available.
         urls.append(member.endpoint.replace("127.0.0.1", "[::1]"))
     member.stop()
     member.settings = replace(member.settings, flags=(f"--listen-client-urls={','.join(urls)}",))
@@ -87,13 +89,14 @@ def test_plain_and_ipv6_listeners_are_spoken_to(fresh_cluster: Callable[..., Loc
     member.wait_until_healthy()
 
     assert len({member_id(cluster, url) for url in urls}) == 1
-    assert refusal(cluster, f"https://127.0.0.1:{port}").context["reason"] == "tls-against-plain"
+    assert expect_tls_error(cluster, f"https://127.0.0.1:{port}").context["reason"] == "tls-against-plain"
 
 
 @pytest.mark.every_etcd
-def test_stream_is_left_stalls_and_loses_its_member(fresh_cluster: Callable[..., LocalCluster]) -> None:
-    """The member has 80 MB: more than the sockets and gRPC between it and us would swallow at once."""
-    cluster, clock = fresh_cluster(size=1), HeldClock()
+def test_snapshot_stream_handles_an_early_close_a_stall_and_a_crash(fresh_cluster: Callable[..., LocalCluster]) -> None:
+    """The 80 MB database does not fit in the socket and gRPC buffers."""
+    cluster = fresh_cluster(size=1)
+    clock = HeldClock()
     process = cluster.members[0]
     with cluster.gateway() as gateway:
         for number in range(80):
@@ -102,12 +105,12 @@ def test_stream_is_left_stalls_and_loses_its_member(fresh_cluster: Callable[...,
     with connected(process.endpoint, cluster.client_tls, clock=clock) as member:
         with member.snapshot(stall_deadline=3600, total_deadline=3600) as stream:
             next(iter(stream))
-        with process.gateway(timeout_seconds=SECONDS) as gateway:  # an open stream would block it
+        with process.gateway(timeout_seconds=TIMEOUT_SECONDS) as gateway:  # An open stream would block this call.
             gateway.call("/v3/maintenance/defragment", {})
 
         with member.snapshot(stall_deadline=0.5, total_deadline=3600) as stream:
             next(chunks := iter(stream))
-            process.pause()  # its connection stays open, and the kernel acknowledges
+            process.pause()  # The connection stays open, and the kernel still acknowledges packets.
             clock.runs = True
             with pytest.raises(MemberTimeout) as stalled:
                 list(chunks)

@@ -1,4 +1,4 @@
-"""The time that a database of a real API server tells by its newest Lease or Event."""
+"""Dates a snapshot by the newest Lease or Event that a real API server wrote to it."""
 
 from __future__ import annotations
 
@@ -7,29 +7,46 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.workflows.external_backups.import_file import newest_time_in
+from real.lost_objects import administrator
 from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 
 
-@pytest.mark.parametrize("kind", ["Lease", "Event"])
-def test_a_real_database_tells_when_it_was_written(
-    kube_apiserver: KubeApiserver, kube_namespace: str, stock_tools: StockTools, tmp_path: Path, kind: str
+def time_of_new_snapshot(server: KubeApiserver, path: Path) -> datetime | None:
+    snapshot = StockTools(server.etcd.binaries).save_snapshot(server.etcd, path)
+    return newest_time_in(snapshot, now=datetime.now(UTC))
+
+
+@pytest.fixture
+def future_time(kube_apiserver: KubeApiserver, tmp_path: Path) -> datetime:
+    """A time that is later than any that the shared server or another test has written."""
+    soon = (datetime.now(UTC) + timedelta(minutes=2)).replace(microsecond=0)
+    newest = time_of_new_snapshot(kube_apiserver, tmp_path / "before.db") or soon
+    return max(soon, newest) + timedelta(seconds=1)
+
+
+def test_snapshot_is_dated_by_its_newest_lease(
+    kube_apiserver: KubeApiserver, kube_namespace: str, future_time: datetime, tmp_path: Path
 ) -> None:
-    """In the protobuf that the API server itself writes; a time just ahead tells ours from its own."""
-    at = (datetime.now(UTC) + timedelta(minutes=2)).replace(microsecond=0)
-    base, text = f"namespaces/{kube_namespace}", f"{at:%Y-%m-%dT%H:%M:%S}"
-    if kind == "Lease":
-        spec = {"holderIdentity": "cp1", "renewTime": f"{text}.000000Z"}
-        path = f"/apis/coordination.k8s.io/v1/{base}/leases"
-        body = {"apiVersion": "coordination.k8s.io/v1", "kind": kind, "metadata": {"name": "cp1"}, "spec": spec}
-    else:
-        about = {"kind": "Pod", "name": "web", "namespace": kube_namespace}
-        path, metadata = f"/api/v1/{base}/events", {"name": "web.1"}
-        body = {"kind": kind, "metadata": metadata, "involvedObject": about, "lastTimestamp": f"{text}Z"}
-    open_api(kubeconfig=kube_apiserver.admin_kubeconfig).create(path, body)
+    spec = {"holderIdentity": "cp1", "renewTime": f"{future_time:%Y-%m-%dT%H:%M:%S}.000000Z"}
+    lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "cp1"}, "spec": spec}
+    with administrator(kube_apiserver) as api:
+        api.create(f"/apis/coordination.k8s.io/v1/namespaces/{kube_namespace}/leases", lease)
 
-    saved = stock_tools.save_snapshot(kube_apiserver.etcd, tmp_path / "saved.db")
+    assert time_of_new_snapshot(kube_apiserver, tmp_path / "saved.db") == future_time
 
-    assert newest_time_in(saved, now=datetime.now(UTC)) == at
+
+def test_snapshot_is_dated_by_its_newest_event(
+    kube_apiserver: KubeApiserver, kube_namespace: str, future_time: datetime, tmp_path: Path
+) -> None:
+    event = {
+        "kind": "Event",
+        "metadata": {"name": "web.1"},
+        "involvedObject": {"kind": "Pod", "name": "web", "namespace": kube_namespace},
+        "lastTimestamp": f"{future_time:%Y-%m-%dT%H:%M:%S}Z",
+    }
+    with administrator(kube_apiserver) as api:
+        api.create(f"/api/v1/namespaces/{kube_namespace}/events", event)
+
+    assert time_of_new_snapshot(kube_apiserver, tmp_path / "saved.db") == future_time

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import shlex
+from pathlib import Path
 
 from builders.command_line import CommandLine
 from real.etcd_command_line import long_timeout_command_line, long_timeout_environment
-from real.peers.local_cluster import encoded
+from real.peers.local_cluster import LocalCluster, encoded
 from scenarios.documented_json import differences, examples
 
 MEMBERS = 1
 
 
-def test_get_returns_the_same_fields_as_etcd(shared_cluster, tmp_path):
+def test_get_returns_the_same_fields_as_etcd(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     cli = CommandLine(tmp_path, long_timeout_environment(shared_cluster))
     with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
         revision = etcd.put_through(b"/get/\xff", bytes(range(256)))
@@ -24,14 +25,14 @@ def test_get_returns_the_same_fields_as_etcd(shared_cluster, tmp_path):
     assert {field: str(kv[field]) for field in expected} == expected
 
 
-def test_diff_does_not_compare_the_cluster_with_itself(shared_cluster, tmp_path):
+def test_diff_does_not_compare_the_cluster_with_itself(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     result = CommandLine(tmp_path, long_timeout_environment(shared_cluster))("keys", "diff", "--all")
 
     assert result.status == 64
     assert "--at-revision" in result.err
 
 
-def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster, tmp_path):
+def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     cli = long_timeout_command_line(shared_cluster, tmp_path)
     with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
         etcd.put_through(b"/app/it's \xff/1", b"one")
@@ -48,7 +49,7 @@ def test_command_printed_by_list_deleted_restores_the_keys(shared_cluster, tmp_p
     assert cli("keys", "list", "--prefix", "/app/", "--deleted", "-o", "json").document["deleted"] == []
 
 
-def test_before_deletion_skips_keys_that_a_restore_pruned(shared_cluster, tmp_path):
+def test_before_deletion_skips_keys_that_a_restore_pruned(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     cli = long_timeout_command_line(shared_cluster, tmp_path)
     with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
         revision = etcd.put_through(b"/pruned/old", b"old")
@@ -59,10 +60,11 @@ def test_before_deletion_skips_keys_that_a_restore_pruned(shared_cluster, tmp_pa
 
     document = cli("keys", "diff", *selection, "-o", "json").document
 
-    assert (document["before"]["revision"], document["differences"]) == (revision, [])
+    assert document["before"]["revision"] == revision
+    assert document["differences"] == []
 
 
-def test_json_output_of_restore_and_undo_has_the_documented_keys(shared_cluster, tmp_path):
+def test_json_output_of_restore_and_undo_has_the_documented_keys(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     cli = long_timeout_command_line(shared_cluster, tmp_path)
     with shared_cluster.members[0].gateway(timeout_seconds=60) as etcd:
         etcd.put_through(b"/json/1", b"old")

@@ -10,9 +10,9 @@ import pytest
 
 from builders.command_line import CommandLine
 from real.etcd_command_line import assert_is_clear, command_line
+from real.key_application import Application, numbered_keys, printed_commands
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from real.test_keys_restore_cli import Application, numbered_keys, printed_commands
 
 MEMBERS = 1
 TENANT = dict.fromkeys([b"namespaces/default", b"namespaces/kube-system", b"pods/shop/web"], b"k8s\0old")
@@ -50,7 +50,8 @@ def test_a_new_deletion_is_not_restored_from_the_source_of_an_old_run(app: Appli
 
     rejected = cli(*restore)
 
-    assert (rejected.status, app.read()) == (64, {})
+    assert rejected.status == 64
+    assert app.read() == {}
     assert cli(*printed_commands(rejected.err, "list")[0]).status == 0
     assert cli(*printed_commands(rejected.err, "restore")[0], "--yes").status == 0
     assert app.read() == {b"a": b"old"}
@@ -118,7 +119,8 @@ def test_undo_of_a_rollback_does_not_mix_two_states_by_default(
 
     rejected = cli(*undo, *confirmed)
 
-    assert (rejected.status, app.read()) == (64, TENANT | later)
+    assert rejected.status == 64
+    assert app.read() == TENANT | later
     suggested = [*undo, "--overwrite"] if is_compacted else printed_commands(rejected.err, "restore")[0]
     assert cli(*suggested, *confirmed).status == 0
     assert app.read() == before_rollback | (later if is_compacted else {})

@@ -114,31 +114,31 @@ def test_restore_and_undo_match_etcd_at_the_source_revision(
 ) -> None:
     generator = random.Random(f"{source} {seed}")
     cluster = fresh_cluster(size=1, flags=(f"--max-txn-ops={generator.choice([4, 9])}", "--max-request-bytes=7000"))
-    rig = RecordingRig(cluster, tmp_path)
+    harness = RecordingRig(cluster, tmp_path)
     with ExitStack() as stack:
         gateway = stack.enter_context(cluster.members[0].gateway(timeout_seconds=60))
         histories = [RandomHistory(gateway, generator, prefix, end) for prefix, end in PREFIX_ENDS.items()]
         for history in histories:
             history.write(20)
         if source == "change-log":
-            stack.enter_context(rig.operator())
-            rig.wait_until_recording()
+            stack.enter_context(harness.operator())
+            harness.wait_until_recording()
 
         for mode, is_concurrent in itertools.product(MODES, (False, True)):
             history = generator.choice(histories)
-            case = write_history(rig, history, generator, source)
+            case = write_history(harness, history, generator, source)
             case.arguments += mode
             if generator.random() < 0.2:
                 case.destination = COPY_PREFIX
                 case.arguments += ["--to-prefix", escape_bytes(COPY_PREFIX)]
-            check_restore_and_undo(rig, history, generator, case, is_concurrent=is_concurrent)
+            check_restore_and_undo(harness, history, generator, case, is_concurrent=is_concurrent)
 
 
-def write_history(rig: RecordingRig, history: RandomHistory, generator: random.Random, source: str) -> RestoreCase:
+def write_history(harness: RecordingRig, history: RandomHistory, generator: random.Random, source: str) -> RestoreCase:
     """Write before and after a target revision, and compact etcd so that the target must be read from `source`."""
     first_revision = history.write(40)
     target = history.set(history.prefix + b"last-%d" % first_revision, b"created just before the target")
-    past = get_all_keys(rig.cluster, target)
+    past = get_all_keys(harness.cluster, target)
     selectors = [["--at-revision", str(target)]]
     if source == "snapshot":
         selectors = [["--from", "latest"], ["--from", "latest", *selectors[0]]]
@@ -147,46 +147,48 @@ def write_history(rig: RecordingRig, history: RandomHistory, generator: random.R
     if source == "snapshot":
         if "--at-revision" in selector:
             history.write(10)
-        run(rig, "snapshot", "save")
+        run(harness, "snapshot", "save")
     if "--before-deletion" in selector:
         history.delete_range(history.prefix, history.end)
     last_revision = history.write(25, with_deletions="--before-deletion" not in selector)
     if source == "change-log":
-        rig.wait_until_stored(last_revision)
+        harness.wait_until_stored(last_revision)
     history.compact(target - generator.choice([0, 1, 10]) if source == "history" else last_revision)
     arguments = ["--prefix", escape_bytes(history.prefix), "--escaped", *selector]
     return RestoreCase(arguments, past, history.prefix, history.prefix)
 
 
 def check_restore_and_undo(
-    rig: RecordingRig, history: RandomHistory, generator: random.Random, case: RestoreCase, *, is_concurrent: bool
+    harness: RecordingRig, history: RandomHistory, generator: random.Random, case: RestoreCase, *, is_concurrent: bool
 ) -> None:
-    before = get_all_keys(rig.cluster)
+    before = get_all_keys(harness.cluster)
     writes = case.expected_writes(before)
     other = ConcurrentWriter(history, generator, writes if is_concurrent else {}, before)
-    theirs = other.conflicts | other.later_changes
+    concurrent_changes = other.conflicts | other.later_changes
 
     with other.running():
-        report = run(rig, "keys", "restore", *case.arguments, "--yes", status=1 if theirs else 0).document
+        report = run(
+            harness, "keys", "restore", *case.arguments, "--yes", status=1 if concurrent_changes else 0
+        ).document
 
-    restored = get_all_keys(rig.cluster)
-    assert_only_changes(before, restored, writes | theirs)
+    restored = get_all_keys(harness.cluster)
+    assert_only_changes(before, restored, writes | concurrent_changes)
     if not writes:
         return
     outcomes = dict.fromkeys(writes, "written")
     outcomes |= dict.fromkeys(other.conflicts, "conflict") | dict.fromkeys(other.later_changes, "mismatch")
     assert {b64decode(item["key"]): item["outcome"] for item in report["keys"] if item["outcome"]} == outcomes
 
-    if not theirs:
-        run(rig, "keys", "restore", *case.arguments, "--yes")
-        assert get_all_keys(rig.cluster) == restored, "a repeated restore must not write anything"
+    if not concurrent_changes:
+        run(harness, "keys", "restore", *case.arguments, "--yes")
+        assert get_all_keys(harness.cluster) == restored, "a repeated restore must not write anything"
 
     old_values = {key: before[key].value if key in before else None for key in writes}
     has_conflicts = any(value != old_values[key] for key, value in other.later_changes.items())
-    run(rig, "keys", "undo", report["undo"]["id"], "--yes", status=1 if has_conflicts else 0)
+    run(harness, "keys", "undo", report["undo"]["id"], "--yes", status=1 if has_conflicts else 0)
 
-    reverted = {key: value for key, value in old_values.items() if key not in theirs}
-    assert_only_changes(restored, get_all_keys(rig.cluster), reverted)
+    reverted = {key: value for key, value in old_values.items() if key not in concurrent_changes}
+    assert_only_changes(restored, get_all_keys(harness.cluster), reverted)
 
 
 def assert_only_changes(before: KeySpace, after: KeySpace, changes: Changes) -> None:
@@ -196,10 +198,10 @@ def assert_only_changes(before: KeySpace, after: KeySpace, changes: Changes) -> 
     assert {key: stored for key, stored in after.items() if key not in changes} == untouched
 
 
-def run(rig: RecordingRig, *arguments: str, status: int = 0) -> Done:
-    cli = CommandLine(rig.directory, etcdctl_environment(rig.cluster))
+def run(harness: RecordingRig, *arguments: str, status: int = 0) -> Done:
+    cli = CommandLine(harness.directory, etcdctl_environment(harness.cluster))
     store = ("--store", cli.store, "--cluster", "prod")
-    encryption = ("--recipient", rig.snapshots.recipient, "--identity", rig.snapshots.identity_file)
+    encryption = ("--recipient", harness.snapshots.recipient, "--identity", harness.snapshots.identity_file)
     result = cli(*arguments, *store, *encryption, "--command-timeout=60s", "--dial-timeout=60s", "-o", "json")
     print("etcd-dr", *arguments)  # pytest shows the commands if the test fails.
     assert result.status == status, result.err + result.out

@@ -2,70 +2,25 @@
 
 from __future__ import annotations
 
-import shlex
 import signal
 import subprocess
 import sys
-import uuid
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TextIO
+from typing import TextIO
 
 import pytest
 
 from builders.command_line import CommandLine, Done
-from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import MemberUnreachable
 from fakes.signers import Person
 from real.etcd_command_line import assert_is_clear, long_timeout_command_line, long_timeout_environment
+from real.key_application import DAMAGED, ORIGINAL, Application, numbered_keys, printed_commands
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
 MEMBERS = 1
-ORIGINAL = {b"deleted": b"secret-1", b"changed": b"secret-2", b"same": b"secret-3"}
-DAMAGED = {b"changed": b"secret-4", b"same": b"secret-3", b"new": b"secret-5"}
-
-
-class Application:
-    """A client that keeps its keys under its own prefix. Key names are relative to this prefix."""
-
-    def __init__(self, cluster: LocalCluster) -> None:
-        self.prefix = f"/app-{uuid.uuid4().hex[:8]}/"
-        self.restore = ("keys", "restore", "--prefix", self.prefix)
-        self._cluster = cluster
-
-    def put(self, values: dict[bytes, bytes], *, lease: int = 0) -> int:
-        for name, value in values.items():
-            response = self._call("kv/put", key=self.prefix.encode() + name, value=value, lease=lease)
-        return int(response["header"]["revision"])
-
-    def delete(self, name_prefix: bytes = b"") -> None:
-        key_range = KeyRange(self.prefix.encode() + name_prefix)
-        self._call("kv/deleterange", key=key_range.start, range_end=key_range.end)
-
-    def read(self) -> dict[bytes, bytes]:
-        key_range = KeyRange(self.prefix.encode())
-        response = self._call("kv/range", key=key_range.start, range_end=key_range.end)
-        return {self.name_of(kv): b64decode(kv.get("value", "")) for kv in response.get("kvs", [])}
-
-    def grant_lease(self) -> int:
-        return int(self._call("lease/grant", TTL=3600)["ID"])
-
-    def damage(self) -> int:
-        """Write ORIGINAL, change it to DAMAGED, and return the revision of ORIGINAL."""
-        revision = self.put(ORIGINAL)
-        self.delete(b"deleted")
-        self.put(DAMAGED)
-        return revision
-
-    def name_of(self, entry: dict[str, Any]) -> bytes:
-        return b64decode(entry["key"]).removeprefix(self.prefix.encode())
-
-    def _call(self, path: str, **fields: bytes | int) -> dict[str, Any]:
-        body = {name: b64encode(item).decode() if isinstance(item, bytes) else item for name, item in fields.items()}
-        with self._cluster.members[0].gateway(timeout_seconds=60) as gateway:
-            return gateway.call(f"/v3/{path}", body)
 
 
 @pytest.fixture
@@ -81,15 +36,6 @@ def cli(shared_cluster: LocalCluster, tmp_path: Path) -> CommandLine:
 @pytest.fixture
 def cli_without_store(shared_cluster: LocalCluster, tmp_path: Path) -> CommandLine:
     return CommandLine(tmp_path, long_timeout_environment(shared_cluster))
-
-
-def printed_commands(text: str, verb: str) -> list[list[str]]:
-    """Return the arguments of each `etcd-dr keys VERB` command in the output."""
-    return [shlex.split(line)[1:] for line in text.splitlines() if line.strip().startswith(f"etcd-dr keys {verb}")]
-
-
-def numbered_keys(count: int, value: bytes) -> dict[bytes, bytes]:
-    return {b"key-%03d" % number: value for number in range(count)}
 
 
 def run_with_signal(cli: CommandLine, signal_name: str, *arguments: object, hangs: bool = False) -> Done:
@@ -262,7 +208,8 @@ def test_overwriting_requires_a_store_but_a_preview_does_not(app: Application, c
     preview = cli_without_store(*restore, "--dry-run")
     rejected = cli_without_store(*restore, stdin="default\n")
 
-    assert (preview.status, rejected.status) == (0, 78)
+    assert preview.status == 0
+    assert rejected.status == 78
     assert "--store DIRECTORY" in preview.err
     assert "--store DIRECTORY" in rejected.err
     assert "Type the cluster name" not in rejected.err
@@ -455,7 +402,8 @@ def test_a_restore_that_was_killed_while_pruning_resumes_the_same_deletion(app: 
     resumed = cli(*restore)
     repeated = cli(*restore)
 
-    assert (resumed.status, repeated.status) == (0, 0)
+    assert resumed.status == 0
+    assert repeated.status == 0
     assert app.read() == {b"config": b"old"}
     assert cli(*printed_commands(resumed.out, "undo")[0], "--yes").status == 0
     assert app.read() == numbered_keys(30, b"new")
@@ -572,7 +520,8 @@ def test_the_printed_command_reverts_a_restore_in_an_encrypted_store_with_signer
     assert b"secret-" not in stored
     assert app.prefix.encode() not in stored
     [job] = cli("keys", "undo", *store, "-o", "json").document["restores"]
-    assert (job["range"], job["is_trusted"]) == (None, signs)
+    assert job["range"] is None
+    assert job["is_trusted"] == signs
     assert cli("keys", "undo", job["id"], *store, "--yes").status == 77
     assert cli("keys", "undo", job["id"], *store, "--identity", identity, "--dry-run").status == (0 if signs else 77)
     assert app.read() == ORIGINAL

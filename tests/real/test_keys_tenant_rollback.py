@@ -161,11 +161,14 @@ def test_one_tenant_is_rolled_back_while_the_other_keeps_writing(
         both_tenants = cli(*roll_back, "--prefix", "/tenant-a")
         while_running = cli(*roll_back, "--prefix", "/tenant-a/")
 
-        assert (without_flag.status, without_flag.error["code"]) == (64, "keys.kubernetes_data")
+        assert without_flag.status == 64
+        assert without_flag.error["code"] == "keys.kubernetes_data"
         assert "objects restore" in without_flag.error["next_step"]
         assert "--etcd-prefix /tenant-a" in without_flag.error["next_step"]
-        assert (both_tenants.status, both_tenants.error["code"]) == (64, "keys.kubernetes_data")
-        assert (while_running.status, while_running.error["code"]) == (75, "keys.prefix_in_use")
+        assert both_tenants.status == 64
+        assert both_tenants.error["code"] == "keys.kubernetes_data"
+        assert while_running.status == 75
+        assert while_running.error["code"] == "keys.prefix_in_use"
         assert read_shop(tenant) == damaged != original
 
         tenant.kill()

@@ -1,4 +1,4 @@
-"""Our client of the Kubernetes API against a real server: what it answers, and how it ends when nobody does."""
+"""Tests the Kubernetes client against a real API server."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def api(kube_apiserver: KubeApiserver, kube_namespace: str) -> Iterator[Kubernet
     api.close()
 
 
-def maps(api: KubernetesApi) -> str:
+def config_maps(api: KubernetesApi) -> str:
     return f"/api/v1/namespaces/{api.namespace}/configmaps"
 
 
@@ -35,75 +35,77 @@ def config_map(name: str, **data: str) -> dict[str, object]:
     return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
 
 
-def test_an_object_is_made_read_changed_and_deleted(api: KubernetesApi) -> None:
-    made = api.create(maps(api), config_map("one", a="1"))
-    merged = api.merge(f"{maps(api)}/one", {"data": {"b": "2"}})
-    applied = api.apply(f"{maps(api)}/one", config_map("one", c="3"), owner="etcd-dr-test")
-    api.delete(f"{maps(api)}/one")
+def test_creates_updates_and_deletes_an_object(api: KubernetesApi) -> None:
+    created = api.create(config_maps(api), config_map("one", a="1"))
+    merged = api.merge(f"{config_maps(api)}/one", {"data": {"b": "2"}})
+    applied = api.apply(f"{config_maps(api)}/one", config_map("one", c="3"), owner="etcd-dr-test")
+    api.delete(f"{config_maps(api)}/one")
 
-    assert made["metadata"]["uid"] == applied["metadata"]["uid"]
+    assert created["metadata"]["uid"] == applied["metadata"]["uid"]
     assert merged["data"] == {"a": "1", "b": "2"}
     assert applied["data"] == {"a": "1", "b": "2", "c": "3"}
     with pytest.raises(ResourceMissing):
-        api.get(f"{maps(api)}/one")
+        api.get(f"{config_maps(api)}/one")
 
 
-def test_who_writes_with_an_old_version_or_a_wrong_name_is_told(api: KubernetesApi) -> None:
-    """Two writers never overwrite one another unseen: that is what claims and leases stand on."""
-    made = api.create(maps(api), config_map("one"))
-    api.merge(f"{maps(api)}/one", {"data": {"b": "2"}})
+def test_rejects_stale_versions_duplicates_and_invalid_names(api: KubernetesApi) -> None:
+    """Request claims and leases rely on these conflicts."""
+    created = api.create(config_maps(api), config_map("one"))
+    api.merge(f"{config_maps(api)}/one", {"data": {"b": "2"}})
 
     with pytest.raises(ResourceConflict) as stale:
-        api.replace(f"{maps(api)}/one", made)
-    with pytest.raises(ResourceConflict) as twin:
-        api.create(maps(api), config_map("one"))
-    old_version = {"metadata": {"resourceVersion": made["metadata"]["resourceVersion"]}, "data": {"c": "3"}}
+        api.replace(f"{config_maps(api)}/one", created)
+    with pytest.raises(ResourceConflict) as duplicate:
+        api.create(config_maps(api), config_map("one"))
+    old_version = {"metadata": {"resourceVersion": created["metadata"]["resourceVersion"]}, "data": {"c": "3"}}
     with pytest.raises(ResourceConflict):
-        api.merge(f"{maps(api)}/one", old_version)
+        api.merge(f"{config_maps(api)}/one", old_version)
     with pytest.raises(ResourceInvalid, match=r"metadata\.name"):
-        api.create(maps(api), config_map("Not A Name"))
+        api.create(config_maps(api), config_map("Not A Name"))
 
     assert stale.value.context["reason"] == "Conflict"
-    assert twin.value.context["reason"] == "AlreadyExists"
+    assert duplicate.value.context["reason"] == "AlreadyExists"
 
 
-def test_rights_that_are_missing_are_named(kube_apiserver: KubeApiserver, api: KubernetesApi) -> None:
-    """A service account without a role gets an error of its own kind, and so does a token that is none."""
+def test_missing_role_and_invalid_token_are_denied(kube_apiserver: KubeApiserver, api: KubernetesApi) -> None:
     account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "nobody"}}
     api.create(f"/api/v1/namespaces/{api.namespace}/serviceaccounts", account)
     kubeconfig = kube_apiserver.service_account_kubeconfig(api.namespace, "nobody")
-    nobody = open_api(kubeconfig=kubeconfig)
+    without_role = open_api(kubeconfig=kubeconfig)
     kubeconfig.write_text(kubeconfig.read_text().replace("token: ", "token: x"))
-    stranger = open_api(kubeconfig=kubeconfig)
+    invalid_token = open_api(kubeconfig=kubeconfig)
 
     with pytest.raises(ApiDenied, match=r"cannot list resource .*configmaps"):
-        nobody.get(maps(nobody))
+        without_role.get(config_maps(without_role))
     with pytest.raises(ApiDenied):
-        stranger.get(maps(nobody))
+        invalid_token.get(config_maps(without_role))
 
-    assert nobody.namespace == api.namespace
+    assert without_role.namespace == api.namespace
 
 
-def test_a_watch_tells_what_happens_until_it_is_stopped_or_its_time_is_over(api: KubernetesApi) -> None:
-    """A stop of the operator does not wait for the end of a watch."""
-    since = api.get(maps(api))["metadata"]["resourceVersion"]
-    api.create(maps(api), config_map("one"))
-    api.delete(f"{maps(api)}/one")
+def test_watch_reports_changes_until_it_is_stopped_or_times_out(api: KubernetesApi) -> None:
+    """The operator must be able to shut down without waiting for a watch to time out."""
+    since = api.get(config_maps(api))["metadata"]["resourceVersion"]
+    api.create(config_maps(api), config_map("one"))
+    api.delete(f"{config_maps(api)}/one")
 
-    with api.watch(maps(api), since=since, seconds=3600) as watch, ThreadPoolExecutor() as reader:
+    with api.watch(config_maps(api), since=since, seconds=3600) as watch, ThreadPoolExecutor() as reader:
         changes = (change for change in watch if change.kind != "BOOKMARK")
-        told = [next(changes), next(changes)]
+        events = [next(changes), next(changes)]
         rest = reader.submit(list, changes)
         watch.stop()
         assert rest.result() == []
-    with api.watch(maps(api), since=told[-1].document["metadata"]["resourceVersion"], seconds=1) as watch:
+    with api.watch(config_maps(api), since=events[-1].document["metadata"]["resourceVersion"], seconds=1) as watch:
         assert {change.kind for change in watch} <= {"BOOKMARK"}
 
-    assert [(each.kind, each.document["metadata"]["name"]) for each in told] == [("ADDED", "one"), ("DELETED", "one")]
+    assert [(event.kind, event.document["metadata"]["name"]) for event in events] == [
+        ("ADDED", "one"),
+        ("DELETED", "one"),
+    ]
 
 
-def test_a_server_that_hangs_or_is_gone_ends_each_call(fresh_kube_apiserver: Callable[[], KubeApiserver]) -> None:
-    """A paused server is given up; one that comes back has lost the history of watches."""
+def test_calls_fail_while_the_server_hangs_or_is_down(fresh_kube_apiserver: Callable[[], KubeApiserver]) -> None:
+    """After a restart, the server has also lost its watch history."""
     server = fresh_kube_apiserver()
     api = open_api(kubeconfig=server.admin_kubeconfig)
     path = "/api/v1/namespaces/default"

@@ -1,4 +1,4 @@
-"""What is left of a world that is gone, in the etcd of a real kube-apiserver and by its API."""
+"""Finds stale API server addresses, nodes and webhooks in a real API server's data."""
 
 from __future__ import annotations
 
@@ -15,11 +15,13 @@ from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 
 KIND = "ValidatingWebhookConfiguration"
-LEFT = b"/registry/masterleases/10.0.0.9"
+STALE_ADDRESS_KEY = b"/registry/masterleases/10.0.0.9"
 
 
-def test_database_and_api_tell_the_same(fresh_kube_apiserver: Callable[[], KubeApiserver], tmp_path: Path) -> None:
-    """Stored as the API server stores it: the node with its address, and the one webhook of three that is closed."""
+def test_snapshot_and_api_report_the_same_leftovers(
+    fresh_kube_apiserver: Callable[[], KubeApiserver], tmp_path: Path
+) -> None:
+    """Only the first webhook both fails closed and has no endpoints."""
     server = fresh_kube_apiserver()
     labels = {"node-role.kubernetes.io/control-plane": ""}
     webhooks = [_webhook("a", "none"), _webhook("b", "up"), _webhook("c", "none", policy="Ignore")]
@@ -35,26 +37,26 @@ def test_database_and_api_tell_the_same(fresh_kube_apiserver: Callable[[], KubeA
         path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
         api.create(path, {"metadata": {"name": "policy"}, "webhooks": webhooks})
     with server.etcd.gateway() as gateway:
-        gateway.put_through(LEFT, b"k8s\0")
+        gateway.put_through(STALE_ADDRESS_KEY, b"k8s\0")
 
     tools = StockTools(server.etcd.binaries)
-    plain = tools.save_snapshot(server.etcd, tmp_path / "snapshot.db")
-    left = find_expectations(plain, cluster="prod", login=None, context=fake_context()).left
+    snapshot = tools.save_snapshot(server.etcd, tmp_path / "snapshot.db")
+    leftovers = find_expectations(snapshot, cluster="prod", login=None, context=fake_context()).left
     access = ApiAccess(server.url, server.admin_kubeconfig.read_bytes())
-    with contextlib.closing(open_api_server(access)) as asked:
-        by_api = asked.unavailable_webhooks(deadline=20)
+    with contextlib.closing(open_api_server(access)) as client:
+        by_api = client.unavailable_webhooks(deadline=20)
 
-    assert left is not None
-    assert left.addresses == (LEFT.decode(),)  # the server's own has a lease
-    assert [(node.name, node.addresses) for node in left.nodes] == [("cp1", ("10.0.0.1",))]
-    assert [(each.kind, each.configuration, each.place, each.service) for each in left.webhooks] == [
-        (KIND, "policy", 0, "default/none")
-    ]
-    assert by_api == left.webhooks
+    assert leftovers is not None
+    assert leftovers.addresses == (STALE_ADDRESS_KEY.decode(),)  # The server's own address has a lease.
+    assert [(node.name, node.addresses) for node in leftovers.nodes] == [("cp1", ("10.0.0.1",))]
+    assert [
+        (webhook.kind, webhook.configuration, webhook.place, webhook.service) for webhook in leftovers.webhooks
+    ] == [(KIND, "policy", 0, "default/none")]
+    assert by_api == leftovers.webhooks
 
 
 def _webhook(name: str, service: str, *, policy: str = "Fail") -> dict[str, object]:
-    """Return one that is asked about nothing that exists."""
+    """Return a webhook that matches no existing resource."""
     rule = {"apiGroups": ["none.example"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["nothing"]}
     return {
         "name": f"{name}.example.com",

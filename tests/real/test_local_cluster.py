@@ -1,4 +1,4 @@
-"""The cluster of `etcd-dr demo`, over real etcd: its members, its certificates, and its end."""
+"""Tests the local etcd cluster that `etcd-dr demo` runs."""
 
 from __future__ import annotations
 
@@ -19,8 +19,7 @@ from real.peers.local_cluster import EtcdBinaries, EtcdGateway, LocalCluster, en
 FreshCluster = Callable[..., LocalCluster]
 
 
-def test_killed_member_comes_back_and_a_wiped_one_does_not(fresh_cluster: FreshCluster) -> None:
-    """One that lost its disk cannot rejoin under its old id; the error carries etcd's own reason."""
+def test_killed_member_rejoins_but_a_wiped_member_cannot(fresh_cluster: FreshCluster) -> None:
     cluster = fresh_cluster()
     victim = cluster.member("m2")
     process = psutil.Process(victim.pid)
@@ -29,8 +28,9 @@ def test_killed_member_comes_back_and_a_wiped_one_does_not(fresh_cluster: FreshC
         listed = gateway.call_through("/v3/cluster/member/list", {})["members"]
         assert sorted(member["name"] for member in listed) == ["m1", "m2", "m3"]
         victim.kill()
-        assert (victim.is_running, process.is_running()) == (False, False)
-        for _ in range(2):  # over the old connection, then over a new one: nobody was refused
+        assert victim.is_running is False
+        assert not process.is_running()
+        for _ in range(2):  # Neither the old nor a new connection may report a TLS error.
             with pytest.raises(MemberUnreachable):
                 gateway.put(b"/local/killed", b"")
     with cluster.gateway() as gateway:
@@ -38,8 +38,8 @@ def test_killed_member_comes_back_and_a_wiped_one_does_not(fresh_cluster: FreshC
     victim.start()
     victim.wait_until_healthy()
     with victim.gateway() as gateway:
-        [found] = gateway.call_through("/v3/kv/range", {"key": encoded(b"/local/meanwhile")})["kvs"]
-    assert found["value"] == encoded(b"written")
+        [entry] = gateway.call_through("/v3/kv/range", {"key": encoded(b"/local/meanwhile")})["kvs"]
+    assert entry["value"] == encoded(b"written")
 
     victim.wipe()
     assert not victim.data_dir.exists()
@@ -49,13 +49,14 @@ def test_killed_member_comes_back_and_a_wiped_one_does_not(fresh_cluster: FreshC
     assert "already been bootstrapped" in str(raised.value.context["log"])
 
 
-def test_certificates_count_while_they_are_valid_and_its_own(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """Validity is the caller's to choose, and members pick up renewed certificates without a restart."""
+def test_rejects_foreign_and_expired_certificates(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
+    """Members load a renewed certificate without a restart."""
     cluster = fresh_cluster(size=1)
-    [member], now = cluster.members, datetime.now(UTC)
-    stranger = LocalAuthority(tmp_path, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(hours=1))
+    [member] = cluster.members
+    now = datetime.now(UTC)
+    foreign_ca = LocalAuthority(tmp_path, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(hours=1))
 
-    with EtcdGateway(port=member.settings.client_port, tls=stranger.issue("x")) as gateway, pytest.raises(TlsRefused):
+    with EtcdGateway(port=member.settings.client_port, tls=foreign_ca.issue("x")) as gateway, pytest.raises(TlsRefused):
         gateway.put(b"/local/stranger", b"")
     cluster.authority.issue("server", valid_from=now - timedelta(minutes=30), valid_until=now - timedelta(minutes=1))
     with member.gateway() as gateway, pytest.raises(TlsRefused, match="expired"):
@@ -66,8 +67,7 @@ def test_certificates_count_while_they_are_valid_and_its_own(fresh_cluster: Fres
         assert gateway.put_through(b"/local/renewed", b"") > 0
 
 
-def test_member_that_cannot_start_says_why(fresh_cluster: FreshCluster) -> None:
-    """The error of a member that ended early carries the end of its log and where the rest is."""
+def test_startup_failure_includes_the_log_tail_and_path(fresh_cluster: FreshCluster) -> None:
     with pytest.raises(MemberUnreachable) as raised:
         fresh_cluster(size=1, flags=("--trusted-ca-file=/no/such/ca.crt",))
 
@@ -86,9 +86,9 @@ with LocalCluster(Path(sys.argv[1]), etcd=Path(sys.argv[2]), flags=(), names=["m
 """
 
 
-@pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGINT])
-def test_members_end_with_their_owner_however_it_ends(
-    etcd_binaries: EtcdBinaries, tmp_path: Path, ending: signal.Signals
+@pytest.mark.parametrize("signal_number", [signal.SIGKILL, signal.SIGINT])
+def test_members_exit_with_their_parent_process(
+    etcd_binaries: EtcdBinaries, tmp_path: Path, signal_number: signal.Signals
 ) -> None:
     """A demo or test run that is interrupted or killed outright leaves no etcd behind."""
     command = [sys.executable, "-c", OWNER, str(tmp_path), str(etcd_binaries.etcd)]
@@ -96,7 +96,7 @@ def test_members_end_with_their_owner_however_it_ends(
         assert owner.stdout is not None
         member = psutil.Process(int(owner.stdout.readline()))
 
-        owner.send_signal(ending)
+        owner.send_signal(signal_number)
 
         owner.wait(20)
         _, alive = psutil.wait_procs([member], timeout=20)

@@ -19,7 +19,7 @@ FreshCluster = Callable[..., LocalCluster]
 
 
 def nodes_at(directory: Path, cluster: LocalCluster) -> Nodes:
-    """Return a cluster with nodes and a store of its own."""
+    """Configure a cluster with its own nodes and store."""
     directory.mkdir()
     return Nodes(cluster, directory)
 
@@ -33,7 +33,8 @@ def old(fresh_cluster: FreshCluster, tmp_path: Path) -> Nodes:
 
 def copy_of(old: Nodes, cluster: LocalCluster) -> Nodes:
     """Return a cluster under another name, with the snapshot of the original in its store."""
-    new, file = nodes_at(old.directory.with_name("new"), cluster), old.directory.with_name("prod.db")
+    new = nodes_at(old.directory.with_name("new"), cluster)
+    file = old.directory.with_name("prod.db")
     new.document["clusters"][0]["name"] = "copy"
     new.write()
     assert old.cli("snapshot", "fetch", "latest", "--to", file).status == 0
@@ -45,10 +46,10 @@ def last_value(nodes: Nodes) -> str:
     return StockTools(nodes.cluster.binaries).etcdctl(nodes.cluster, "get", "/registry/49", "--print-value-only")
 
 
-def test_new_machines_go_on_in_the_store_of_a_lost_cluster(
+def test_new_machines_restore_from_the_store_of_a_lost_cluster(
     old: Nodes, fresh_cluster: FreshCluster, tmp_path: Path
 ) -> None:
-    """They need the store alone; that the empty cluster is given up has to be said."""
+    """Discarding the new, empty cluster requires --roll-back."""
     new = nodes_at(tmp_path / "new", fresh_cluster(size=1))
     old.wipe("m1")
     new.document["stores"] = old.document["stores"]
@@ -61,7 +62,8 @@ def test_new_machines_go_on_in_the_store_of_a_lost_cluster(
 
 
 def test_copy_has_the_data_and_writes_nothing_to_the_original_store(old: Nodes, fresh_cluster: FreshCluster) -> None:
-    before, new = sorted((old.directory / "store").rglob("*")), copy_of(old, fresh_cluster(size=1))
+    before = sorted((old.directory / "store").rglob("*"))
+    new = copy_of(old, fresh_cluster(size=1))
 
     new.recover("--snapshot", "latest", "--roll-back")
 
@@ -69,8 +71,8 @@ def test_copy_has_the_data_and_writes_nothing_to_the_original_store(old: Nodes, 
     assert sorted((old.directory / "store").rglob("*")) == before
 
 
-def test_copy_on_machines_without_etcd_asks_about_the_original(old: Nodes, fresh_cluster: FreshCluster) -> None:
-    """Its members cannot be seen from there; no answer and no advice may cost them their data."""
+def test_clone_on_empty_machines_warns_about_the_original_members(old: Nodes, fresh_cluster: FreshCluster) -> None:
+    """The clone cannot see the original members, so no prompt or hint may lead to the loss of their data."""
     new = copy_of(old, fresh_cluster(size=1, name_prefix="new"))
     new.wipe("new1")
 
@@ -86,17 +88,18 @@ def test_copy_on_machines_without_etcd_asks_about_the_original(old: Nodes, fresh
     assert old.cluster.member("m1").is_running
 
 
-@pytest.mark.parametrize("has_its_id", [True, False], ids=["same-id", "another-id"])
-def test_command_that_was_printed_still_brings_the_data_back(
-    fresh_cluster: FreshCluster, tmp_path: Path, has_its_id: bool
+@pytest.mark.parametrize("has_same_id", [True, False], ids=["same-id", "another-id"])
+def test_printed_command_restores_a_cluster_that_was_bootstrapped_empty(
+    fresh_cluster: FreshCluster, tmp_path: Path, has_same_id: bool
 ) -> None:
-    """An empty etcd starts in the place of a lost one: health says so, and its snapshots are not preferred."""
+    """`health` reports the data loss, and snapshots of the empty cluster are not selected."""
     cluster = fresh_cluster(size=1)
-    nodes, [member] = Nodes(cluster, tmp_path), cluster.members
+    nodes = Nodes(cluster, tmp_path)
+    [member] = cluster.members
     nodes.fill_and_save()
     good = nodes.cli("snapshot", "show", "latest", "-o", "json").document["id"]
     member.wipe()
-    if not has_its_id:  # as after an earlier recovery, which gave the cluster that was lost an id of its own
+    if not has_same_id:  # For example, an earlier recovery gave the lost cluster a new ID.
         member.settings = replace(member.settings, cluster_token="its-first-one")
         cluster.write_node_files(tmp_path / "nodes")
     member.start()
@@ -109,9 +112,10 @@ def test_command_that_was_printed_still_brings_the_data_back(
     chosen = nodes.cli("snapshot", "show", "latest-verified", "-o", "json").document["id"]
     printed = re.search(r"run:\n +etcd-dr recover run (.*--roll-back.*)", planned.out)
 
-    assert "data.older_than_snapshot" in {each["code"] for each in health.document["findings"]}
-    assert not any(way["is_recommended"] for way in assessed["candidates"])
-    assert (saved.status == 0, chosen) == (has_its_id, good)
+    assert "data.older_than_snapshot" in {finding["code"] for finding in health.document["findings"]}
+    assert not any(candidate["is_recommended"] for candidate in assessed["candidates"])
+    assert (saved.status == 0) == has_same_id
+    assert chosen == good
     assert printed is not None
     nodes.recover(*shlex.split(printed[1]))
     assert (

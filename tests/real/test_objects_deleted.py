@@ -1,4 +1,4 @@
-"""What a deletion takes along, brought back on real API servers with controllers, and what they refuse or hold."""
+"""Restores deleted Kubernetes objects on real API servers with controllers."""
 
 from __future__ import annotations
 
@@ -29,58 +29,70 @@ from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
 from etcd_dr.workflows.objects.restore import ObjectRestorePorts, restore_objects
 from fakes.context import fake_context
 from fakes.objects import document, entry, read
-from real.lost_objects import Objects, administrator, bring_back, command_for, outcomes, unlike
+from real.lost_objects import ENTIRE_OBJECT, Objects, administrator, command_for, diff_objects, outcomes, run_restore
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.kube_controllers import takes_pods
 from real.peers.kube_webhook import admission_webhook
 from real.shop import add_node, delete_shop, fill_shop, settle, shop_objects, wait_while
 from real.shop_manifests import NEW_IMAGE, definition_manifest
 
-NOT_BROUGHT_BACK = {
-    "jobs.batch migrate",  # it had finished, and would run again
+NOT_RESTORED = {
+    "jobs.batch migrate",  # A finished Job would run again.
     "jobs.batch report-now",
-    "leases.coordination.k8s.io web-leader",  # whoever leads takes it again
+    "leases.coordination.k8s.io web-leader",  # The next leader recreates the Lease.
     "pods of migrate",
     "pods of report-now",
 }
 
 
-def history(objects: Objects) -> set[str]:
+def replica_set_names(objects: Objects) -> set[str]:
     return {name for kind, name in objects if kind == "replicasets.apps"}
 
 
-@pytest.mark.parametrize("is_current", [False, pytest.param(True, marks=pytest.mark.matrix)])
-def test_a_deleted_namespace_comes_back_whole(is_current: bool, request: pytest.FixtureRequest, tmp_path: Path) -> None:
-    """By one command, and nothing is collected again; history, addresses, claims, owners and managers are as before.
+@pytest.fixture
+def older_kube_cluster(fresh_kube_cluster: Callable[..., KubeApiserver], older_kube_programs: Path) -> KubeApiserver:
+    """Kubernetes 1.20, which creates token Secrets for service accounts and uses older API versions."""
+    return fresh_kube_cluster(older_kube_programs)
 
-    On a current release accounts have no token Secrets, and kinds have other versions.
-    """
-    get, namespace = request.getfixturevalue, "shop-undone"
-    server = get("fresh_kube_cluster")(get("newer_kube_programs")) if is_current else get("kube_cluster")
-    kubectl = get("stock_program")("kubectl")
+
+@pytest.fixture(params=["kube_cluster", pytest.param("older_kube_cluster", marks=pytest.mark.matrix)])
+def server(request: pytest.FixtureRequest) -> KubeApiserver:
+    return request.getfixturevalue(request.param)
+
+
+def test_one_command_restores_a_deleted_namespace(
+    server: KubeApiserver, stock_program: Callable[[str], Path], tmp_path: Path
+) -> None:
+    """The rollout history, addresses, PVCs, owners and field managers are kept, and nothing is garbage collected."""
+    namespace = "shop-undone"
+    kubectl = stock_program("kubectl")
     restore = partial(command_for(server, tmp_path), "objects", "restore", "-n", namespace, "--before-deletion")
     fill_shop(server, namespace)
     before = shop_objects(server, namespace)
-    assert (len(before) >= 50, len({kind for kind, _ in before}) >= 25) == (True, True)
+    assert len(before) >= 50
+    assert len({kind for kind, _ in before}) >= 25
     delete_shop(server, namespace)
 
-    done = restore("--yes", "-o", "json")
+    result = restore("--yes", "-o", "json")
 
-    # The one Job that had finished would run again.
-    assert (done.status, [each["name"] for each in done.document["left_out"]]) == (1, ["migrate"]), done.err
-    assert {each["outcome"] for each in done.document["results"]} <= {"created", "exists"}
-    assert [int(made) >= 30 for made in re.findall(r"(\d+) objects created in [\d.]+s", done.err)] == [True]
+    # The finished Job is omitted because it would run again.
+    assert result.status == 1, result.err
+    assert [item["name"] for item in result.document["left_out"]] == ["migrate"]
+    assert {item["outcome"] for item in result.document["results"]} <= {"created", "exists"}
+    [created_count] = re.findall(r"(\d+) objects created in [\d.]+s", result.err)
+    assert int(created_count) >= 30
     settle(server, namespace)
     after = shop_objects(server, namespace)
-    different, accounts = unlike(before, after), ("default", "web") if server.release < (1, 24) else ()
-    assert {name for name, fields in different.items() if "" in fields} == NOT_BROUGHT_BACK
-    assert {name: set(fields) for name, fields in different.items() if name not in NOT_BROUGHT_BACK} == {
+    differences = diff_objects(before, after)
+    accounts = ("default", "web") if server.release < (1, 24) else ()
+    assert {name for name, fields in differences.items() if ENTIRE_OBJECT in fields} == NOT_RESTORED
+    assert {name: set(fields) for name, fields in differences.items() if name not in NOT_RESTORED} == {
         **{f"endpoints {name}": {".subsets"} for name in ("store", "web", "web-public")},
         **{f"serviceaccounts {name}": {".secrets"} for name in accounts},
         "secrets web-api": {".data.token"},
     }
     again = restore("--dry-run", "-o", "json").document["plan"]
-    assert {each["name"]: each["action"] for each in again if each["action"] not in ("equal", "skip")} == {
+    assert {item["name"]: item["action"] for item in again if item["action"] not in ("equal", "skip")} == {
         "migrate": "ask"
     }
 
@@ -88,33 +100,38 @@ def test_a_deleted_namespace_comes_back_whole(is_current: bool, request: pytest.
     subprocess.run(undo, check=True, timeout=60, capture_output=True)
     settle(server, namespace)
     undone = shop_objects(server, namespace)
-    assert [NEW_IMAGE in str(each["deployments.apps", "web"]["spec"]) for each in (after, undone)] == [True, False]
-    assert history(undone) == history(before)
+    assert NEW_IMAGE in str(after["deployments.apps", "web"]["spec"])
+    assert NEW_IMAGE not in str(undone["deployments.apps", "web"]["spec"])
+    assert replica_set_names(undone) == replica_set_names(before)
 
 
 @pytest.mark.matrix
-def test_a_snapshot_of_an_older_release_fills_a_newer_cluster(
+def test_restores_a_snapshot_of_an_older_release_into_a_newer_cluster(
     fresh_kube_cluster: Callable[..., KubeApiserver],
     older_kube_programs: Path,
     newer_kube_programs: Path,
     tmp_path: Path,
 ) -> None:
-    """Versions that are served no more are no obstacle. What the namespace needs outside itself is named beside it."""
-    older, newer = fresh_kube_cluster(older_kube_programs), fresh_kube_cluster(newer_kube_programs)
+    """The snapshot contains API versions that the newer cluster no longer serves."""
+    older = fresh_kube_cluster(older_kube_programs)
+    newer = fresh_kube_cluster(newer_kube_programs)
     fill_shop(older)
-    before, file = shop_objects(older), tmp_path / "older.db"
+    before = shop_objects(older)
+    file = tmp_path / "older.db"
     assert command_for(older, tmp_path)("snapshot", "save", file).status == 0
     add_node(newer)
-    outside = ("pv/shop-media", "pv/shop-data-store-0", "priorityclass/shop", "storageclass/shop")
+    cluster_scoped = ("pv/shop-media", "pv/shop-data-store-0", "priorityclass/shop", "storageclass/shop")
 
-    results = bring_back(newer, ObjectSelector(names=parse_names(["namespace/shop", *outside])), file=file)
+    results = run_restore(newer, ObjectSelector(names=parse_names(["namespace/shop", *cluster_scoped])), file=file)
 
     assert set(outcomes(results).values()) <= {ObjectOutcome.CREATED, ObjectOutcome.EXISTS}, results
     settle(newer)
     after = shop_objects(newer)
-    assert history(after) == history(before)
-    ingress, database = ("ingresses.networking.k8s.io", "web"), ("databases.shop.example", "orders")
-    assert (after[ingress]["spec"], after[database]["status"]) == (before[ingress]["spec"], before[database]["status"])
+    assert replica_set_names(after) == replica_set_names(before)
+    ingress = ("ingresses.networking.k8s.io", "web")
+    database = ("databases.shop.example", "orders")
+    assert after[ingress]["spec"] == before[ingress]["spec"]
+    assert after[database]["status"] == before[database]["status"]
 
 
 @pytest.fixture
@@ -123,47 +140,49 @@ def api(kube_cluster: KubeApiserver) -> Iterator[KubernetesApi]:
         yield api
 
 
-def test_a_deleted_definition_comes_back_with_all_its_resources(
+def test_restores_a_deleted_crd_with_its_custom_resources(
     kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path
 ) -> None:
-    """By its name they follow, with their status. A label that they lack brings none, and tells how to get them."""
-    cli, namespace, group = command_for(kube_cluster, tmp_path), kube_cluster.make_namespace("defined"), "a.example"
-    definitions, name = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", f"databases.{group}"
+    """Selecting the CRD by name includes its resources and their status. Selecting it by label only prints a hint."""
+    cli = command_for(kube_cluster, tmp_path)
+    namespace = kube_cluster.make_namespace("defined")
+    group = "a.example"
+    definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+    name = f"databases.{group}"
     databases = f"/apis/{group}/v1/namespaces/{namespace}/databases"
-    orders = document(f"{group}/v1 Database/orders", namespace=namespace, spec={"sizeGiB": 20})
+    orders = document("Database/orders", apiVersion=f"{group}/v1", namespace=namespace, spec={"sizeGiB": 20})
     api.create(definitions, {**definition_manifest(group), "metadata": {"name": name, "labels": {"group": group}}})
     wait_while(lambda: api.create(databases, orders) and None)
     api.merge(f"{databases}/orders/status", {"status": {"phase": "Succeeded"}})
     api.delete(f"{definitions}/{name}")
-    wait_while(lambda: "its definition is there" if name in str(api.get(definitions)) else None)
+    wait_while(lambda: "the CRD still exists" if name in str(api.get(definitions)) else None)
 
     by_label = cli("objects", "restore", "-l", f"group={group}", "--before-deletion", "--dry-run", "-o", "json")
-    [left] = by_label.document["left_out"]
-    whole = cli(*left["command"].split()[1:], "--dry-run", "-o", "json")
-    allowed = cli(*left["command"].split()[1:], "--dry-run", "--allow", "run-again", "-o", "json")
-    assert (by_label.status, whole.status, allowed.status, left["kind"], left["name"]) == (
-        0,
-        0,
-        0,
-        "Database",
-        "orders",
-    )
-    assert ([each["needs"] for each in whole.document["left_out"]], allowed.document["left_out"]) == (["run-again"], [])
+    [omitted] = by_label.document["left_out"]
+    by_name = cli(*omitted["command"].split()[1:], "--dry-run", "-o", "json")
+    allowed = cli(*omitted["command"].split()[1:], "--dry-run", "--allow", "run-again", "-o", "json")
+    assert by_label.status == 0
+    assert by_name.status == 0
+    assert allowed.status == 0
+    assert omitted["kind"] == "Database"
+    assert omitted["name"] == "orders"
+    assert [item["needs"] for item in by_name.document["left_out"]] == ["run-again"]
+    assert allowed.document["left_out"] == []
 
-    wanted, terms = (
-        ObjectSelector(names=parse_names([f"crd/{name}"])),
-        ObjectRestoreOptions(allowed=frozenset({RestoreApproval.RUN_AGAIN})),
-    )
-    nobody = kube_cluster.service_account_kubeconfig(namespace, "default")
-    assert bring_back(kube_cluster, wanted, terms=terms, kubeconfig=nobody) == ()  # so no resource is waited for
-    made = outcomes(bring_back(kube_cluster, wanted, terms=terms))
-    assert made == dict.fromkeys((f"customresourcedefinition/{name}", "database/orders"), ObjectOutcome.CREATED)
+    selector = ObjectSelector(names=parse_names([f"crd/{name}"]))
+    options = ObjectRestoreOptions(allowed=frozenset({RestoreApproval.RUN_AGAIN}))
+    unprivileged = kube_cluster.service_account_kubeconfig(namespace, "default")
+    # Without permission to create the CRD, the restore does not wait for its resources.
+    assert run_restore(kube_cluster, selector, options=options, kubeconfig=unprivileged) == ()
+    created = outcomes(run_restore(kube_cluster, selector, options=options))
+    assert created == dict.fromkeys((f"customresourcedefinition/{name}", "database/orders"), ObjectOutcome.CREATED)
     live = api.get(f"{databases}/orders")
-    assert (live["spec"], live["status"]) == ({"sizeGiB": 20, "replicas": 1}, {"phase": "Succeeded"})
+    assert live["spec"] == {"sizeGiB": 20, "replicas": 1}
+    assert live["status"] == {"phase": "Succeeded"}
 
 
-def guard(client_config: KubernetesObject) -> KubernetesObject:
-    """Return a webhook configuration for ConfigMaps with a label, which refuses them while nobody answers."""
+def webhook_configuration(client_config: KubernetesObject) -> KubernetesObject:
+    """Return a webhook configuration that rejects labeled ConfigMaps while the webhook is unreachable."""
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"], "operations": ["CREATE"]}
     webhook = {"name": "guard.shop.example", "clientConfig": client_config, "rules": [rule], "failurePolicy": "Fail"}
     webhook |= {"objectSelector": {"matchLabels": {"guarded": "yes"}}}
@@ -171,76 +190,87 @@ def guard(client_config: KubernetesObject) -> KubernetesObject:
     return {"metadata": {"name": "guard"}, "webhooks": [webhook]}
 
 
-def test_a_namespace_that_is_still_going_takes_its_webhook_along_and_both_come_back(
+def test_restores_a_terminating_namespace_that_contains_its_own_webhook(
     kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path
 ) -> None:
-    """The restore waits for the old namespace to go, and for the webhook's Service before what the webhook must see."""
-    namespace, told = kube_cluster.make_namespace("guarded"), list[str]()
-    inside, hooks = f"/api/v1/namespaces/{namespace}", "/apis/admissionregistration.k8s.io/v1"
+    """The restore waits for the deletion to finish, and then for the webhook's Service."""
+    namespace = kube_cluster.make_namespace("guarded")
+    messages = list[str]()
+    namespace_path = f"/api/v1/namespaces/{namespace}"
+    hooks = "/apis/admissionregistration.k8s.io/v1"
 
-    def let_go(_: float) -> None:
+    def remove_finalizer(_: float) -> None:
         with suppress(ResourceMissing):
-            api.merge(inside, {"metadata": {"finalizers": None}})
+            api.merge(namespace_path, {"metadata": {"finalizers": None}})
 
-    with admission_webhook(tmp_path, namespace=namespace, service="guard") as (client_config, asked):
-        api.merge(inside, {"metadata": {"finalizers": ["shop.example/audit"]}})
-        leads_here = {
+    with admission_webhook(tmp_path, namespace=namespace, service="guard") as (client_config, reviewed_names):
+        api.merge(namespace_path, {"metadata": {"finalizers": ["shop.example/audit"]}})
+        webhook_service = {
             "type": "ExternalName",
             "externalName": "localhost",
             "ports": [{"port": client_config["service"]["port"]}],
         }
-        api.create(f"{inside}/services", {"metadata": {"name": "guard"}, "spec": leads_here})
+        api.create(f"{namespace_path}/services", {"metadata": {"name": "guard"}, "spec": webhook_service})
         public = {"metadata": {"name": "web"}, "spec": {"type": "NodePort", "ports": [{"port": 80}]}}
-        addresses = api.create(f"{inside}/services", public)["spec"]
+        addresses = api.create(f"{namespace_path}/services", public)["spec"]
         prices = {"metadata": {"name": "prices", "labels": {"guarded": "yes"}}, "data": {"currency": "EUR"}}
-        api.create(f"{inside}/configmaps", prices)
-        api.create(f"{hooks}/validatingwebhookconfigurations", guard(client_config))
-        api.delete(inside)
+        api.create(f"{namespace_path}/configmaps", prices)
+        api.create(f"{hooks}/validatingwebhookconfigurations", webhook_configuration(client_config))
+        api.delete(namespace_path)
 
-        results = bring_back(kube_cluster, ObjectSelector(namespaces=(namespace,)), pause=let_go, tell=told.append)
+        results = run_restore(
+            kube_cluster, ObjectSelector(namespaces=(namespace,)), pause=remove_finalizer, report=messages.append
+        )
 
         api.delete(f"{hooks}/validatingwebhookconfigurations/guard")
-    assert api.get(f"{inside}/configmaps/prices")["data"] == {"currency": "EUR"}
-    assert api.get(f"{inside}/services/web")["spec"] == addresses
-    assert (outcomes(results)["configmap/prices"], "prices" in asked) == (ObjectOutcome.CREATED, True)
+    assert api.get(f"{namespace_path}/configmaps/prices")["data"] == {"currency": "EUR"}
+    assert api.get(f"{namespace_path}/services/web")["spec"] == addresses
+    assert outcomes(results)["configmap/prices"] == ObjectOutcome.CREATED
+    assert "prices" in reviewed_names
     assert {ObjectOutcome.CREATED, ObjectOutcome.EXISTS} >= set(outcomes(results).values())
-    assert "still terminating" in told[0]
-    assert any("failed calling webhook" in each for each in told)
+    assert "still terminating" in messages[0]
+    assert any("failed calling webhook" in message for message in messages)
 
 
-def test_a_stopped_restore_goes_on(kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path) -> None:
-    """Ctrl-C ends it between two objects; the same command again makes what is missing, and touches nothing else."""
+def test_interrupted_restore_is_completed_by_running_it_again(
+    kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path
+) -> None:
+    """Ctrl-C stops the restore between two objects. The second run creates only the missing object."""
     namespace = kube_cluster.make_namespace("stopped")
-    path, words = f"/api/v1/namespaces/{namespace}/configmaps", ["objects", "restore", "--before-deletion", "--yes"]
+    path = f"/api/v1/namespaces/{namespace}/configmaps"
+    arguments = ["objects", "restore", "--before-deletion", "--yes"]
     for name, finalizers in (("held", ["shop.example/audit"]), ("one", []), ("other", [])):
         api.create(path, {"metadata": {"name": name, "finalizers": finalizers}})
         api.delete(f"{path}/{name}")
     environment = {**os.environ, **command_for(kube_cluster, tmp_path).environment, "TMPDIR": str(tmp_path)}
-    command = [sys.executable, "-m", "etcd_dr.cli", *words, "-n", namespace]
+    command = [sys.executable, "-m", "etcd_dr.cli", *arguments, "-n", namespace]
 
     with subprocess.Popen(command, env=environment, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as restore:
-        waits = next(line for line in restore.stderr if "waiting" in line)
+        waiting_line = next(line for line in restore.stderr if "waiting" in line)
         restore.send_signal(signal.SIGINT)
-        said = restore.stderr.read()
-    made = [api.get(f"{path}/{name}") for name in ("one", "other")]
+        stderr = restore.stderr.read()
+    created = [api.get(f"{path}/{name}") for name in ("one", "other")]
     api.merge(f"{path}/held", {"metadata": {"finalizers": None}})
-    again = bring_back(kube_cluster, ObjectSelector(namespaces=(namespace,)))
+    again = run_restore(kube_cluster, ObjectSelector(namespaces=(namespace,)))
 
-    assert (restore.returncode, "shop.example/audit" in waits) == (130, True), said
+    assert restore.returncode == 130, stderr
+    assert "shop.example/audit" in waiting_line
     assert outcomes(again) == {"configmap/held": ObjectOutcome.CREATED}
-    assert [api.get(f"{path}/{name}") for name in ("one", "other")] == made
+    assert [api.get(f"{path}/{name}") for name in ("one", "other")] == created
 
 
-def test_what_the_server_refuses_is_known_by_its_words(kube_cluster: KubeApiserver, api: KubernetesApi) -> None:
-    """Addresses, of which it speaks before a name that is taken, and a class that its admission has not heard of."""
+def test_recognizes_rejected_addresses_and_a_missing_priority_class(
+    kube_cluster: KubeApiserver, api: KubernetesApi
+) -> None:
+    """For an existing Service, the server reports the address conflict before the name conflict."""
     namespace = kube_cluster.make_namespace("refused")
     services = f"/api/v1/namespaces/{namespace}/services"
     wait_while(lambda: None if takes_pods(api.get, namespace, release=kube_cluster.release) else "no token yet")
 
-    def create(what: str, spec: KubernetesObject, *, takes_new_addresses: bool = False) -> ObjectRestoreResult:
-        said = document(what, namespace=namespace, uid=str(uuid4()), spec=spec)
-        found = read(entry(what, namespace=namespace)[0], json.dumps(said).encode())
-        planned = PlannedObject(found, ObjectAction.CREATE, allows_new_addresses=takes_new_addresses)
+    def create(reference: str, spec: KubernetesObject, *, allows_new_addresses: bool = False) -> ObjectRestoreResult:
+        manifest = document(reference, namespace=namespace, uid=str(uuid4()), spec=spec)
+        stored = read(entry(reference, namespace=namespace)[0], json.dumps(manifest).encode())
+        planned = PlannedObject(stored, ObjectAction.CREATE, allows_new_addresses=allows_new_addresses)
         ports = ObjectRestorePorts(KubernetesObjects(api), lambda _: None, fake_context(clock=SystemClock()))
         return restore_objects([planned], ports=ports)[0]
 
@@ -252,27 +282,29 @@ def test_what_the_server_refuses_is_known_by_its_words(kube_cluster: KubeApiserv
         "health-port-out-of-range": {**local, "healthCheckNodePort": 20000},
         "node-port-out-of-range": {"type": "NodePort", "ports": [{"port": 80, "nodePort": 20000}]},
     }.items():
-        refused = create(f"Service/{name}", spec)
-        assert (refused.outcome, refused.required_approval, name in str(api.get(services))) == (
-            "failed",
-            RestoreApproval.NEW_ADDRESSES,
-            False,
-        )
-        assert create(f"Service/{name}", spec, takes_new_addresses=True).outcome is ObjectOutcome.CREATED
+        rejected = create(f"Service/{name}", spec)
+        assert rejected.outcome == "failed"
+        assert rejected.required_approval == RestoreApproval.NEW_ADDRESSES
+        assert name not in str(api.get(services))
+        assert create(f"Service/{name}", spec, allows_new_addresses=True).outcome is ObjectOutcome.CREATED
 
-    own = {"clusterIP": first["spec"]["clusterIP"], "ports": [{"port": 80}]}
-    there = create("Service/first", own, takes_new_addresses=True)
+    same_address = {"clusterIP": first["spec"]["clusterIP"], "ports": [{"port": 80}]}
+    existing = create("Service/first", same_address, allows_new_addresses=True)
     pod = create("Pod", {"containers": [{"name": "web", "image": "web"}], "priorityClassName": "nowhere"})
-    assert (there.outcome, there.uid) == (ObjectOutcome.EXISTS, first["metadata"]["uid"])
-    assert (pod.outcome, "no PriorityClass with name nowhere was found" in pod.detail) == (ObjectOutcome.FAILED, True)
+    assert existing.outcome == ObjectOutcome.EXISTS
+    assert existing.uid == first["metadata"]["uid"]
+    assert pod.outcome == ObjectOutcome.FAILED
+    assert "no PriorityClass with name nowhere was found" in pod.detail
 
 
-def test_namespace_names_the_dead_api_and_finalizer_that_hold_it(
+def test_diagnoses_the_api_service_and_finalizer_that_block_a_deletion(
     kube_cluster: KubeApiserver, api: KubernetesApi
 ) -> None:
-    """By the conditions that the namespace controller writes."""
-    name, namespaces = kube_cluster.make_namespace("held"), KubernetesObjects(api).resources().for_kind("", "Namespace")
-    services, place = "/apis/apiregistration.k8s.io/v1/apiservices", f"/api/v1/namespaces/{name}"
+    """The diagnosis uses the conditions that the namespace controller writes."""
+    name = kube_cluster.make_namespace("held")
+    namespaces = KubernetesObjects(api).resources().for_kind("", "Namespace")
+    services = "/apis/apiregistration.k8s.io/v1/apiservices"
+    namespace_path = f"/api/v1/namespaces/{name}"
     dead: KubernetesObject = {
         "group": "metrics.k8s.io",
         "version": "v1beta1",
@@ -282,17 +314,19 @@ def test_namespace_names_the_dead_api_and_finalizer_that_hold_it(
     dead |= {"insecureSkipTLSVerify": True, "service": {"name": "gone", "namespace": "kube-system"}}
     api.create(services, {"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": dead})
     try:
-        api.create(f"{place}/configmaps", {"metadata": {"name": "a", "finalizers": ["shop.example/audit"]}})
-        api.delete(place)
+        api.create(f"{namespace_path}/configmaps", {"metadata": {"name": "a", "finalizers": ["shop.example/audit"]}})
+        api.delete(namespace_path)
         wait_while(
             lambda: (
-                None if "shop.example/audit" in diagnose_stuck_deletion(api.get(place), namespaces).cause else "not yet"
+                None
+                if "shop.example/audit" in diagnose_stuck_deletion(api.get(namespace_path), namespaces).cause
+                else "not yet"
             )
         )
 
-        way_on = diagnose_stuck_deletion(api.get(place), namespaces).next_step
-        assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in way_on
-        assert f"kubectl get configmaps -n {name}" in way_on
+        hint = diagnose_stuck_deletion(api.get(namespace_path), namespaces).next_step
+        assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in hint
+        assert f"kubectl get configmaps -n {name}" in hint
     finally:
         api.delete(f"{services}/v1beta1.metrics.k8s.io")
-        api.merge(f"{place}/configmaps/a", {"metadata": {"finalizers": None}})
+        api.merge(f"{namespace_path}/configmaps/a", {"metadata": {"finalizers": None}})

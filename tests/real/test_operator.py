@@ -1,4 +1,4 @@
-"""The operator as a process of its own, over a real etcd cluster and real stores."""
+"""Runs the operator as a process, with a real etcd cluster and real stores."""
 
 from __future__ import annotations
 
@@ -15,46 +15,55 @@ import yaml
 
 from builders.command_line import CommandLine
 from fakes.page_client import TOKEN
-from real.operator_process import DEADLINE_SECONDS, STALLS_AFTER, OperatorUnderTest, operator_settings, stalling
+from real.operator_process import (
+    DEADLINE_SECONDS,
+    STALL_AFTER_BYTES,
+    OperatorUnderTest,
+    operator_settings,
+    start_stalling_proxy,
+)
 from real.peers.local_cluster import LocalCluster, encoded
 from real.peers.tcp_proxy import TcpProxy
 
 MEMBERS = 1
-PLACE = '{cluster="prod",store="main"}'
+LABELS = '{cluster="prod",store="main"}'
 
 
 @pytest.mark.quick
-def test_a_day_in_the_life(shared_cluster: LocalCluster, tmp_path: Path) -> None:
-    """It fills an empty store at once, proves the snapshot, says so in metrics and on its page, and stops cleanly."""
+def test_takes_a_first_snapshot_reports_it_and_stops_cleanly(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     (tmp_path / "token").write_text(TOKEN)
     page = {"enabled": True, "listen": "127.0.0.1:0", "token_file": str(tmp_path / "token")}
 
     def verdict(token: str) -> tuple[str, set[str]]:
         url = f"{operator.of('page.started')[0]['url']}api/v1/clusters/prod"
         request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
-        with urllib.request.urlopen(request, timeout=60) as answer:
-            readiness = json.load(answer)["readiness"]
-        return readiness["recoverable"], {r["code"] for r in readiness["reasons"] if r["weight"] != "note"}
+        with urllib.request.urlopen(request, timeout=60) as response:
+            readiness = json.load(response)["readiness"]
+        return readiness["recoverable"], {
+            reason["code"] for reason in readiness["reasons"] if reason["weight"] != "note"
+        }
 
     with OperatorUnderTest(tmp_path, operator_settings(shared_cluster, tmp_path) | {"page": page}) as operator:
         operator.wait_for_metrics(
-            f"restorable_points{PLACE} 1.0",
-            f"hashkv_match{PLACE} 1.0",
+            f"restorable_points{LABELS} 1.0",
+            f"hashkv_match{LABELS} 1.0",
             'quorum_verdict{cluster="prod",verdict="held-without-tolerance"} 1.0',
             'snapshot_total{cluster="prod",result="success",store="main"} 1.0',
             'recoverable{answer="yes-but",cluster="prod",store="main"} 1.0',
         )
 
-        assert (operator.get("/healthz"), operator.get("/readyz")) == ("scheduler: running\n", "prod: checked\n")
+        assert operator.get("/healthz") == "scheduler: running\n"
+        assert operator.get("/readyz") == "prod: checked\n"
         operator.wait_for(lambda: verdict(TOKEN) == ("yes-but", {"drill.never"}), "verdict")
         with pytest.raises(urllib.error.HTTPError, match="401"):
             verdict("guessed-guessed-guessed")
         assert operator.stop() == 0
-    assert (operator.events[-1]["event"], len(operator.of("snapshot.committed"))) == ("operator.stopped", 1)
+    assert operator.events[-1]["event"] == "operator.stopped"
+    assert len(operator.of("snapshot.committed")) == 1
     assert TOKEN not in operator.log_file.read_text()
 
 
-def test_wrong_key_is_told_at_the_start(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+def test_invalid_recipient_is_rejected_at_startup(shared_cluster: LocalCluster, tmp_path: Path) -> None:
     config = operator_settings(shared_cluster, tmp_path) | {"encryption": {"recipients": ["age1nonsense"]}}
 
     with OperatorUnderTest(tmp_path, config) as operator:
@@ -62,8 +71,9 @@ def test_wrong_key_is_told_at_the_start(shared_cluster: LocalCluster, tmp_path: 
     assert "recipient" in operator.log_file.read_text()
 
 
-def test_certificate_that_is_unusable_at_first_needs_no_restart(shared_cluster: LocalCluster, tmp_path: Path) -> None:
-    config, rotating = operator_settings(shared_cluster, tmp_path), tmp_path / "client.crt"
+def test_replaced_certificate_is_used_without_a_restart(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+    config = operator_settings(shared_cluster, tmp_path)
+    rotating = tmp_path / "client.crt"
     rotating.write_text("not a certificate\n")
     config["clusters"][0]["etcd"]["cert"] = str(rotating)
     with OperatorUnderTest(tmp_path, config) as operator:
@@ -76,7 +86,7 @@ def test_certificate_that_is_unusable_at_first_needs_no_restart(shared_cluster: 
         assert operator.stop() == 0
 
 
-_IN_A_SMALL_STORE = r"""
+_FILL_SMALL_STORE_SCRIPT = r"""
 mount -t tmpfs -o size=500k,mode=0700 tmpfs "$1/store" || exit 9
 days=9
 for file in "$1"/*.db; do
@@ -87,10 +97,10 @@ shift; exec "$@"
 """
 
 
-def test_full_disk_gets_room_by_retention(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
-    """Else a full store would end all backups for ever. The newest proven one stays until there is another."""
-    apart = ("unshare", "--map-root-user", "--mount")
-    if subprocess.run([*apart, "true"], capture_output=True, check=False).returncode:
+def test_retention_frees_space_in_a_full_store(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
+    """Otherwise, a full store would stop all backups. The newest verified snapshot is kept until it has a successor."""
+    unshare = ("unshare", "--map-root-user", "--mount")
+    if subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
         pytest.skip("a small disk needs a mount namespace")
     cluster = fresh_cluster(size=1)
     config = operator_settings(cluster, tmp_path, retention={"keep_last": 1})
@@ -99,7 +109,7 @@ def test_full_disk_gets_room_by_retention(fresh_cluster: Callable[..., LocalClus
         for number in range(5):
             gateway.put(b"/registry/configmaps/shop/%d" % number, os.urandom(100_000 if number == 0 else 10_000))
             assert CommandLine(tmp_path)("snapshot", "save", tmp_path / f"{number}.db").status == 0
-    through = [*apart, "sh", "-c", _IN_A_SMALL_STORE, "sh", str(tmp_path)]
+    through = [*unshare, "sh", "-c", _FILL_SMALL_STORE_SCRIPT, "sh", str(tmp_path)]
 
     with OperatorUnderTest(tmp_path, config, through=through) as operator:
         operator.wait_for(lambda: operator.of("snapshot.committed"), "snapshot", seconds=240)
@@ -110,14 +120,14 @@ def test_full_disk_gets_room_by_retention(fresh_cluster: Callable[..., LocalClus
     assert not operator.of("snapshot.failed")
 
 
-def test_stop_while_a_stream_stands_still_leaves_nothing_visible(
+def test_stopping_during_a_stalled_snapshot_commits_nothing(
     fresh_cluster: Callable[..., LocalCluster], tcp_proxy: Callable[[int], TcpProxy], tmp_path: Path
 ) -> None:
     cluster = fresh_cluster(size=1)
-    proxy = stalling(cluster, tcp_proxy)
+    proxy = start_stalling_proxy(cluster, tcp_proxy)
     config = operator_settings(cluster, tmp_path, endpoint=proxy.endpoint, health={"interval": "1h"})
     with OperatorUnderTest(tmp_path, config) as operator:
-        operator.wait_for(lambda: proxy.bytes_to_client >= STALLS_AFTER, "stream under way")
+        operator.wait_for(lambda: proxy.bytes_to_client >= STALL_AFTER_BYTES, "the stalled stream")
 
         assert operator.stop() == 0
 
@@ -128,34 +138,42 @@ def test_stop_while_a_stream_stands_still_leaves_nothing_visible(
 OBJECT = b'{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "%05d", "namespace": "shop"}}'
 
 
-def test_mass_deletion_is_kept_told_and_acknowledged(
+def test_mass_deletion_pins_a_snapshot_and_alerts_until_it_is_unpinned(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
-    """Pinned and saved at once; retention leaves it; the command sees it; taking the pin away ends it."""
-    cluster, command = fresh_cluster(size=1), CommandLine(tmp_path)
+    """The operator also takes a new snapshot immediately, and retention keeps both."""
+    cluster = fresh_cluster(size=1)
+    command = CommandLine(tmp_path)
     config = operator_settings(cluster, tmp_path, retention={"keep_last": 1}, tripwire={"interval": "1s"})
     puts = [{"key": encoded(b"/registry/configmaps/shop/%05d" % n), "value": encoded(OBJECT % n)} for n in range(600)]
     with cluster.gateway() as gateway:
         for first in range(0, 600, 100):
             gateway.call("/v3/kv/txn", {"success": [{"requestPut": put} for put in puts[first : first + 100]]})
     with OperatorUnderTest(tmp_path, config) as operator, cluster.gateway() as gateway:
-        operator.wait_for_metrics("keys{", f"restorable_points{PLACE} 1.0")
+        operator.wait_for_metrics("keys{", f"restorable_points{LABELS} 1.0")
 
         gateway.call("/v3/kv/deleterange", {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0")})
 
         operator.wait_for_event("snapshot.committed", times=2)
         finding = 'finding{cluster="prod",code="data.mass_deletion"'
-        operator.wait_for_metrics(finding, f"mass_deletion{PLACE} 1.0", f"mass_deletion_keys_before{PLACE} 600.0")
-        good, left = (told["snapshot_id"] for told in operator.of("snapshot.committed"))
+        operator.wait_for_metrics(finding, f"mass_deletion{LABELS} 1.0", f"mass_deletion_keys_before{LABELS} 600.0")
+        pinned_id, next_id = (event["snapshot_id"] for event in operator.of("snapshot.committed"))
         health = command("health", "-o", "json")
         assert command("snapshot", "prune", "--yes").status == 0
-        assert {each["id"] for each in command("snapshot", "list", "-o", "json").document["snapshots"]} == {good, left}
-        assert command("snapshot", "unpin", good, "--yes").status == 0
-        operator.wait_for_metrics(f"mass_deletion{PLACE} 0.0")
+        assert {item["id"] for item in command("snapshot", "list", "-o", "json").document["snapshots"]} == {
+            pinned_id,
+            next_id,
+        }
+        assert command("snapshot", "unpin", pinned_id, "--yes").status == 0
+        operator.wait_for_metrics(f"mass_deletion{LABELS} 0.0")
         assert operator.stop() == 0
 
     [tripped] = operator.of("tripwire.tripped")
-    [found] = [each for each in health.document["findings"] if each["code"] == "data.mass_deletion"]
-    assert (tripped["keys_before"], tripped["keys_after"], tripped["pinned"]) == (600, 0, good)
-    assert (health.status, found["evidence"]["pinned_id"], found["evidence"]["next_id"]) == (2, good, left)
-    assert "-n shop --before-deletion --dry-run" in found["next_step"]
+    [alert] = [item for item in health.document["findings"] if item["code"] == "data.mass_deletion"]
+    assert tripped["keys_before"] == 600
+    assert tripped["keys_after"] == 0
+    assert tripped["pinned"] == pinned_id
+    assert health.status == 2
+    assert alert["evidence"]["pinned_id"] == pinned_id
+    assert alert["evidence"]["next_id"] == next_id
+    assert "-n shop --before-deletion --dry-run" in alert["next_step"]

@@ -19,7 +19,7 @@ from real.etcd_command_line import command_line
 from real.peers.etcd_proxy import GrpcProxy, TcpGateway
 from real.peers.local_cluster import EtcdBinaries, LocalCluster
 
-SECONDS = 120.0
+TIMEOUT_SECONDS = 120.0
 DEFRAGMENT = ("members", "defragment", "--yes", "-o", "json")
 
 
@@ -27,7 +27,7 @@ def member_ids(cluster: LocalCluster) -> list[int]:
     ids = []
     for endpoint in cluster.endpoints:
         with connected(endpoint, cluster.client_tls) as member:
-            ids.append(member.status(deadline=SECONDS).member_id)
+            ids.append(member.status(deadline=TIMEOUT_SECONDS).member_id)
     return ids
 
 
@@ -40,7 +40,7 @@ def defragmentations_since(cluster: LocalCluster, before: list[int]) -> list[int
 
 
 def passed_levels(saved: Done) -> list[str]:
-    return [proof["level"] for proof in saved.document["proofs"] if proof["result"] == "passed"]
+    return [verification["level"] for verification in saved.document["proofs"] if verification["result"] == "passed"]
 
 
 def connector_for(url: str, cluster: LocalCluster) -> GrpcEtcdConnector:
@@ -63,7 +63,7 @@ def test_pinned_request_reaches_its_member_through_the_gateway(
         for _ in range(3):
             with closing(connector_for(gateway.url, shared_cluster).connect_admin(gateway.url)) as admin:
                 admin.pin(member_ids(shared_cluster)[1])
-                admin.defragment(deadline=SECONDS)
+                admin.defragment(deadline=TIMEOUT_SECONDS)
 
     assert defragmentations_since(shared_cluster, before) == [0, 3, 0]
 
@@ -76,12 +76,12 @@ def test_reconnection_does_not_send_the_request_to_another_member(shared_cluster
         url = f"https://{balancer.address}"
         with closing(connector_for(url, shared_cluster).connect_admin(url)) as admin:
             admin.pin(member_ids(shared_cluster)[0])
-            admin.count_keys(deadline=SECONDS)
+            admin.count_keys(deadline=TIMEOUT_SECONDS)
             balancer.cut()
             with pytest.raises(MemberUnreachable):
-                admin.defragment(deadline=SECONDS)
+                admin.defragment(deadline=TIMEOUT_SECONDS)
             with pytest.raises(MemberUnreachable) as retried:
-                admin.defragment(deadline=SECONDS)
+                admin.defragment(deadline=TIMEOUT_SECONDS)
 
     assert retried.value.context["reason"] == "wrong-member"
     assert defragmentations_since(shared_cluster, before) == [0, 0, 0]
@@ -91,7 +91,7 @@ def test_pinned_snapshot_is_not_taken_from_another_member(shared_cluster: LocalC
     with connected(shared_cluster.endpoints[0], shared_cluster.client_tls) as member:
         member.pin(member_ids(shared_cluster)[1])
         with (
-            member.snapshot(stall_deadline=SECONDS, total_deadline=SECONDS) as stream,
+            member.snapshot(stall_deadline=TIMEOUT_SECONDS, total_deadline=TIMEOUT_SECONDS) as stream,
             pytest.raises(MemberUnreachable) as raised,
         ):
             next(iter(stream))
@@ -108,9 +108,10 @@ def test_commands_work_through_the_gateway(
     with TcpGateway(tmp_path / "gateway", etcd_binaries, shared_cluster) as gateway:
         cli = command_line_for(gateway.url, shared_cluster, tmp_path)
         saved = cli("snapshot", "save", "-o", "json")
-        defragmented = settled(lambda: cli(*DEFRAGMENT), lambda done: done.document["defragmented"])
+        defragmented = settled(lambda: cli(*DEFRAGMENT), lambda result: result.document["defragmented"])
 
-    assert (saved.status, passed_levels(saved)) == (0, ["stored", "intact", "consistent"])
+    assert saved.status == 0
+    assert passed_levels(saved) == ["stored", "intact", "consistent"]
     assert defragmented.status == 0
     assert defragmentations_since(shared_cluster, before) == [1, 1, 1]
 
@@ -122,7 +123,7 @@ def test_member_list_of_a_grpc_proxy_is_ignored(
 ) -> None:
     with GrpcProxy(tmp_path / "proxy", etcd_binaries, shared_cluster, resolver_prefix=resolver_prefix) as proxy:
         cli = command_line_for(proxy.url, shared_cluster, tmp_path)
-        health = settled(lambda: cli("health", "-o", "json"), lambda done: done.status == 1).document
+        health = settled(lambda: cli("health", "-o", "json"), lambda result: result.status == 1).document
         upgrade = cli("upgrade", "check", "--to", "3.7")
         saved = cli("snapshot", "save", "-o", "json")
         defragmented = cli(*DEFRAGMENT)
@@ -131,14 +132,17 @@ def test_member_list_of_a_grpc_proxy_is_ignored(
     assert not any(candidate["is_recommended"] for candidate in assessment["candidates"])
     assert "down" not in {member["verdict"] for member in assessment["members"]}
     warnings = {finding["code"] for finding in health["findings"] if finding["severity"] != "info"}
-    assert (health["quorum"]["verdict"], warnings - {"member.slow"}) == ("held", {"endpoint.proxy"})
-    assert (saved.status, passed_levels(saved)) == (0, ["stored", "intact"])
+    assert health["quorum"]["verdict"] == "held"
+    assert warnings - {"member.slow"} == {"endpoint.proxy"}
+    assert saved.status == 0
+    assert passed_levels(saved) == ["stored", "intact"]
     assert upgrade.status != 0
     assert "hides the members" in " ".join(upgrade.out.split())
     manifest = json.loads(next((tmp_path / "store").rglob("manifest.json")).read_text())
     assert manifest["source"].get("member_id") is None
     assert len(manifest["topology"]) == 3
-    assert (defragmented.status, defragmented.document["obstacle"]["reason"]) == (75, "endpoint")
+    assert defragmented.status == 75
+    assert defragmented.document["obstacle"]["reason"] == "endpoint"
 
 
 @pytest.mark.every_etcd
@@ -149,11 +153,12 @@ def test_members_are_used_directly_if_the_grpc_proxy_forwards_their_list(
 
     with GrpcProxy(tmp_path / "proxy", etcd_binaries, shared_cluster, advertises=False) as proxy:
         cli = command_line_for(proxy.url, shared_cluster, tmp_path)
-        defragmented = settled(lambda: cli(*DEFRAGMENT), lambda done: done.document["defragmented"])
+        defragmented = settled(lambda: cli(*DEFRAGMENT), lambda result: result.document["defragmented"])
         health = cli("health", "-o", "json").document
         saved = cli("snapshot", "save", "-o", "json")
 
     assert {member["endpoint"] for member in health["members"]} == set(shared_cluster.endpoints)
-    assert (saved.status, passed_levels(saved)) == (0, ["stored", "intact", "consistent"])
+    assert saved.status == 0
+    assert passed_levels(saved) == ["stored", "intact", "consistent"]
     assert defragmented.status == 0
     assert defragmentations_since(shared_cluster, before) == [1, 1, 1]

@@ -16,32 +16,33 @@ from real.peers.kube_apiserver import KubeApiserver
 
 
 @pytest.fixture
-def site(
+def chart(
     kube_apiserver: KubeApiserver, kube_namespace: str, stock_program: Callable[[str], Path]
 ) -> Iterator[KubeSite]:
-    site = make_site(kube_apiserver, kube_namespace, stock_program=stock_program)
-    with closing(site.admin), closing(site.account):
-        yield site
+    chart = make_site(kube_apiserver, kube_namespace, stock_program=stock_program)
+    with closing(chart.admin), closing(chart.account):
+        yield chart
 
 
 @pytest.mark.parametrize(("kind", "plural"), [("EtcdSnapshot", "etcdsnapshots"), ("EtcdDrill", "etcddrills")])
-def test_request_without_an_operator_is_pending_and_explains_why(site: KubeSite, kind: str, plural: str) -> None:
-    site.request(kind, "elsewhere")
+def test_request_without_an_operator_is_pending_and_explains_why(chart: KubeSite, kind: str, plural: str) -> None:
+    chart.request(kind, "elsewhere")
 
-    status = site.admin.get(site.path(plural, "elsewhere"))["status"]
+    status = chart.admin.get(chart.path(plural, "elsewhere"))["status"]
 
     [condition] = status["conditions"]
-    assert (status["phase"], condition["reason"]) == ("Pending", "WaitingForOperator")
-    assert "Pending" in site.kubectl("get", plural)
+    assert status["phase"] == "Pending"
+    assert condition["reason"] == "WaitingForOperator"
+    assert "Pending" in chart.kubectl("get", plural)
     assert "namespace" in condition["message"]
 
 
-def test_record_of_a_stored_snapshot_does_not_keep_the_default_status(site: KubeSite) -> None:
+def test_record_of_a_stored_snapshot_does_not_keep_the_default_status(chart: KubeSite) -> None:
     stored = snapshot("2026-08-20 03:00")
-    requests = KubernetesRequestApi(site.account, now=lambda: stored.taken_at, holder="test")
+    requests = KubernetesRequestApi(chart.account, now=lambda: stored.taken_at, holder="test")
 
     requests.put_record("prod", str(stored.id), snapshot_record_status(stored, store="main"))
 
-    [record] = site.admin.get(site.path("etcdsnapshots"))["items"]
+    [record] = chart.admin.get(chart.path("etcdsnapshots"))["items"]
     assert record["status"]["phase"] == "Completed"
     assert "WaitingForOperator" not in [condition["reason"] for condition in record["status"]["conditions"]]

@@ -1,9 +1,14 @@
 """Restores of a real etcd after the loss of its main store."""
 
+from __future__ import annotations
+
 import shutil
 import uuid
+from collections.abc import Callable
 from contextlib import closing
 from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
 
 import pyrage
 import pytest
@@ -17,21 +22,23 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.context import fake_context
 from real.operator_process import OperatorUnderTest
-from real.peers.local_cluster import encoded
+from real.peers.azurite import Azurite
+from real.peers.local_cluster import LocalCluster, encoded
+from real.peers.weed import WeedS3
 from real.quiet_cron import cron_of_half_a_day_ago
 from real.recovering_nodes import Nodes
 from real.slow_machine import LONG_ETCD_TIMEOUTS
 from real.store_settings import s3_section
 
 
-def read_all_keys(cluster):
+def read_all_keys(cluster: LocalCluster) -> list[dict[str, str]]:
     """Return each key under /registry with its value and revisions."""
     with cluster.gateway() as gateway:
         everything = {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0")}
         return gateway.call_through("/v3/kv/range", everything)["kvs"]
 
 
-def configure_stores(nodes, *, main, offsite):
+def configure_stores(nodes: Nodes, *, main, offsite) -> None:
     nodes.document["stores"] = [{"name": "main", **main}, {"name": "offsite", "prefix": "copies", **offsite}]
     nodes.document["clusters"][0].update(store="main", copies=[{"store": "offsite"}])
     nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
@@ -39,8 +46,8 @@ def configure_stores(nodes, *, main, offsite):
 
 
 def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all_members(
-    fresh_cluster, fresh_s3, azurite, tmp_path
-):
+    fresh_cluster: Callable[..., LocalCluster], fresh_s3: Callable[..., WeedS3], azurite: Azurite, tmp_path: Path
+) -> None:
     identity = pyrage.x25519.Identity.generate()
     (tmp_path / "age.key").touch(mode=0o600)
     (tmp_path / "age.key").write_text(str(identity))
@@ -87,7 +94,7 @@ def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all
     assert recovery["state"] == "finished"
 
 
-def can_restore(store_settings, revision):
+def can_restore(store_settings: dict[str, Any], revision: int) -> bool:
     section = StoreSection(**store_settings)
     context = fake_context(clock=SystemClock())
     with closing(open_store(section, context, None)) as store:
@@ -96,7 +103,7 @@ def can_restore(store_settings, revision):
 
 
 @pytest.fixture
-def nodes(fresh_cluster, tmp_path):
+def nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Nodes:
     """A single member with one snapshot in each of two directory stores."""
     nodes = Nodes(fresh_cluster(size=1), tmp_path)
     nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
@@ -111,7 +118,9 @@ def nodes(fresh_cluster, tmp_path):
     return nodes
 
 
-def test_rolls_back_with_a_safety_snapshot_in_the_copy_if_the_main_store_lacks_credentials(nodes, tmp_path):
+def test_rolls_back_with_a_safety_snapshot_in_the_copy_if_the_main_store_lacks_credentials(
+    nodes: Nodes, tmp_path: Path
+) -> None:
     bucket = {"bucket": "backups", "endpoint": "http://127.0.0.1:1", "credentials_file": str(tmp_path / "lost")}
     nodes.document["stores"][0] = {"name": "main", "s3": bucket}
     nodes.write()
@@ -120,13 +129,14 @@ def test_rolls_back_with_a_safety_snapshot_in_the_copy_if_the_main_store_lacks_c
     result = nodes.cli("restore", "--yes", "--roll-back")
 
     [warning] = [check for check in dry_run.document["checks"] if check["result"] != "passed"]
-    assert (dry_run.status, warning["name"]) == (1, "store main")
+    assert dry_run.status == 1
+    assert warning["name"] == "store main"
     assert "may hold newer data" in warning["detail"]
     assert result.status == 0, result.err
     assert len(list(tmp_path.glob("offsite/copies/v1/prod/snapshots/*/manifest.json"))) == 3
 
 
-def test_restore_from_a_selected_copy_is_journaled_in_both_stores(nodes, tmp_path):
+def test_restore_from_a_selected_copy_is_journaled_in_both_stores(nodes: Nodes, tmp_path: Path) -> None:
     expected = read_all_keys(nodes.cluster)
     with nodes.cluster.gateway() as gateway:
         gateway.put_through(b"/registry/unwanted", b"only in the main store")
@@ -143,7 +153,7 @@ def test_restore_from_a_selected_copy_is_journaled_in_both_stores(nodes, tmp_pat
         assert [recovery["state"] for recovery in status.document["recoveries"]] == ["finished"]
 
 
-def test_lock_in_a_copy_blocks_restores_and_defragmentation(nodes, tmp_path):
+def test_lock_in_a_copy_blocks_restores_and_defragmentation(nodes: Nodes, tmp_path: Path) -> None:
     lock = RecoveryLock(recovery_id="other", by="bob@office", place="/state", since=datetime.now(UTC))
     recoveries = tmp_path / "offsite/copies/v1/prod/recoveries"
     recoveries.mkdir()

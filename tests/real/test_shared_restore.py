@@ -1,4 +1,4 @@
-"""Members that were built with one database between them are a whole cluster, in every version of etcd."""
+"""Checks that members restored from one shared database form a working cluster in every etcd version."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ DATABASE = Path("member", "snap", "db")
 
 
 def restore(cluster: LocalCluster, snapshot: Path, name: str, data_dir: Path, *, database: Path | None = None) -> None:
-    """Build the data of one member; revisions go up where its etcd can raise them."""
+    """Restore one member's data directory, with a revision bump if its etcd version supports one."""
     server = EtcdVersion.parse(cluster.binaries.version)
     assert server is not None
-    order = MemberRestoreRequest(
+    request = MemberRestoreRequest(
         source=snapshot,
         data_dir=data_dir,
         name=name,
@@ -35,23 +35,26 @@ def restore(cluster: LocalCluster, snapshot: Path, name: str, data_dir: Path, *,
         database=database,
     )
     restorer = EtcdutlRestorer(InstalledPrograms([cluster.binaries.etcd.parent]))
-    restorer.restore(order, server=server, cancellation=CancellationSwitch())
+    restorer.restore(request, server=server, cancellation=CancellationSwitch())
 
 
 def hashes(cluster: LocalCluster, tools: StockTools) -> set[int]:
-    """Return what the members answer to HashKV, all at the same revision."""
-    told = set()
+    """Return the members' distinct HashKV values at the current revision."""
+    values = set()
     for member in cluster.members:
-        tools.etcdctl(cluster, "get", "anything", endpoints=(member.endpoint,))  # which has all that is written by then
-        [answer] = json.loads(tools.etcdctl(cluster, "endpoint", "hashkv", "-w", "json", endpoints=(member.endpoint,)))
-        told.add(answer["HashKV"]["hash"])
-    return told
+        # A linearizable read waits until the member has applied all writes.
+        tools.etcdctl(cluster, "get", "anything", endpoints=(member.endpoint,))
+        [response] = json.loads(
+            tools.etcdctl(cluster, "endpoint", "hashkv", "-w", "json", endpoints=(member.endpoint,))
+        )
+        values.add(response["HashKV"]["hash"])
+    return values
 
 
-def test_members_with_one_database_live_on_as_a_cluster(
+def test_members_restored_from_one_database_form_a_working_cluster(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
 ) -> None:
-    """They elect, write, compact, defragment, restart and send snapshots, and hold equal data all along."""
+    """Their data stays equal through an election, writes, compaction, defragmentation and restarts."""
     cluster = fresh_cluster()
     with cluster.gateway() as gateway:
         for number in range(30):
@@ -64,12 +67,13 @@ def test_members_with_one_database_live_on_as_a_cluster(
     restore(cluster, snapshot, first.name, first.data_dir)
     for member in others:
         restore(cluster, snapshot, member.name, member.data_dir, database=first.data_dir / DATABASE)
-    # The log of a member is the same to the last bit, whether the whole database was restored or shared.
-    whole, shared = tmp_path / "whole", others[0].data_dir
-    restore(cluster, snapshot, others[0].name, whole)
-    [log] = (path.relative_to(whole) for path in (whole / "member" / "wal").glob("*.wal"))
-    assert (shared / log).read_bytes() == (whole / log).read_bytes()
-    assert [path.name for path in sorted(shared.rglob("*"))] == [path.name for path in sorted(whole.rglob("*"))]
+    # A member's WAL is identical whether its database was restored separately or shared.
+    separate = tmp_path / "whole"
+    shared = others[0].data_dir
+    restore(cluster, snapshot, others[0].name, separate)
+    [wal] = (path.relative_to(separate) for path in (separate / "member" / "wal").glob("*.wal"))
+    assert (shared / wal).read_bytes() == (separate / wal).read_bytes()
+    assert [path.name for path in sorted(shared.rglob("*"))] == [path.name for path in sorted(separate.rglob("*"))]
     assert (shared / DATABASE).read_bytes() == (first.data_dir / DATABASE).read_bytes()
     assert len({(member.data_dir / DATABASE).stat().st_ino for member in cluster.members}) == len(cluster.members)
     cluster.start()

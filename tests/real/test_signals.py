@@ -1,4 +1,4 @@
-"""Signals to a process whose other threads start processes: the main thread hears every one of them."""
+"""Checks that a blocked main thread handles every signal, even while other threads spawn processes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import threading
 
 from real.peers.silent_server import silent_port
 
-LISTENER = """
+WAITS_FOR_A_LOCK = """
 import signal, subprocess, threading
 from etcd_dr.cli.process import wake_main_thread_on_signals
 
@@ -19,38 +19,40 @@ def start_processes():
         started.release()
 
 started = threading.Semaphore(0)
-heard = threading.Lock()
-heard.acquire()
-signal.signal(signal.SIGTERM, lambda *_: heard.release())
+handled = threading.Lock()
+handled.acquire()
+signal.signal(signal.SIGTERM, lambda *_: handled.release())
 wake_main_thread_on_signals()
 for _ in range(4):
     threading.Thread(target=start_processes, daemon=True).start()
 print("ready", flush=True)
 while True:
-    heard.acquire()
+    handled.acquire()
     for _ in range(10):
         started.acquire()
-    print("heard", flush=True)
+    print("handled", flush=True)
 """
 
 
-def answers(script: str, *words: object, signals: int = 1) -> list[str]:
-    """Return the first line of a script and the one after each signal; those that never come are empty."""
-    with subprocess.Popen([sys.executable, "-c", script, *map(str, words)], stdout=subprocess.PIPE, text=True) as child:
-        watch = threading.Timer(240, child.kill)
-        watch.start()
-        said = [child.stdout.readline()]
+def run_with_signals(script: str, *arguments: object, signals: int = 1) -> list[str]:
+    """Return the script's first line and its line after each signal. A missing line is an empty string."""
+    with subprocess.Popen(
+        [sys.executable, "-c", script, *map(str, arguments)], stdout=subprocess.PIPE, text=True
+    ) as child:
+        watchdog = threading.Timer(240, child.kill)
+        watchdog.start()
+        lines = [child.stdout.readline()]
         for _ in range(signals):
             child.send_signal(signal.SIGTERM)
-            said.append(child.stdout.readline())
-        watch.cancel()
+            lines.append(child.stdout.readline())
+        watchdog.cancel()
         child.kill()
-    return said
+    return lines
 
 
-def test_main_thread_that_waits_for_a_lock_hears_every_signal() -> None:
-    """One in four was handed to another thread and lost, before somebody woke the main thread."""
-    assert answers(LISTENER, signals=30) == ["ready\n", *["heard\n"] * 30]
+def test_main_thread_handles_every_signal_while_waiting_for_a_lock() -> None:
+    """Without the wake-up, one signal in four was delivered to another thread and never handled."""
+    assert run_with_signals(WAITS_FOR_A_LOCK, signals=30) == ["ready\n", *["handled\n"] * 30]
 
 
 WAITS_FOR_A_MEMBER = """
@@ -71,7 +73,7 @@ except grpc.RpcError as error:
 """
 
 
-def test_main_thread_that_waits_for_a_stream_hears_a_signal() -> None:
-    """gRPC begins its wait anew whenever it is interrupted: pokes that come too often would keep it there."""
+def test_main_thread_handles_a_signal_while_waiting_for_a_grpc_stream() -> None:
+    """gRPC restarts its wait after each interruption, so too frequent wake-ups would keep the thread blocked."""
     with silent_port() as port:
-        assert answers(WAITS_FOR_A_MEMBER, port) == ["ready\n", "CANCELLED\n"]
+        assert run_with_signals(WAITS_FOR_A_MEMBER, port) == ["ready\n", "CANCELLED\n"]

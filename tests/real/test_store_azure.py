@@ -6,14 +6,16 @@ import gzip
 import random
 import tracemalloc
 import uuid
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from http.client import HTTPConnection
+from pathlib import Path
 
 import pytest
 import requests
-from azure.storage.blob import ContentSettings, generate_container_sas
+from azure.storage.blob import BlobClient, ContentSettings, generate_container_sas
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.stores.azure import AzureObjectStore
@@ -22,7 +24,7 @@ from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenie
 from fakes.blob_service import HttpWithHead
 from fakes.context import fake_context
 from fakes.loopback import listening
-from real.peers.azurite import ACCOUNT, ACCOUNT_KEY
+from real.peers.azurite import ACCOUNT, ACCOUNT_KEY, Azurite
 from real.slow_machine import LONG_STORE_TIMEOUTS
 from real.store_settings import MIB, upload
 
@@ -31,12 +33,12 @@ BODY = random.Random(0).randbytes(3 * BLOCK_BYTES + 1)
 
 
 @pytest.fixture
-def container(azurite):
+def container(azurite: Azurite) -> str:
     return azurite.make_container(uuid.uuid4().hex)
 
 
 @pytest.fixture
-def open_store(azurite, container, tmp_path):
+def open_store(azurite: Azurite, container: str, tmp_path: Path) -> Iterator[Callable[..., AzureObjectStore]]:
     defaults = azurite.settings(container, tmp_path) | {"block_size_bytes": BLOCK_BYTES, **LONG_STORE_TIMEOUTS}
 
     def open_store(*, allow_empty_segments=False, **settings):
@@ -50,7 +52,9 @@ def open_store(azurite, container, tmp_path):
 
 
 @contextmanager
-def intercept_once(azurite, matches, modify):
+def intercept_once(
+    azurite: Azurite, matches: Callable[[HttpWithHead], bool], modify: Callable[[bytes], bytes]
+) -> Iterator[str]:
     """Yield an endpoint that relays to Azurite, and passes the first matching raw response through `modify`."""
     intercepted = []
 
@@ -69,12 +73,12 @@ def intercept_once(azurite, matches, modify):
     assert intercepted
 
 
-def read(store, key):
+def read(store: AzureObjectStore, key: str) -> bytes:
     with store.read(key) as chunks:
         return b"".join(chunks)
 
 
-def container_sas(container, permissions):
+def container_sas(container: str, permissions: str) -> str:
     expiry = datetime.now(UTC) + timedelta(hours=1)
     return generate_container_sas(ACCOUNT, container, ACCOUNT_KEY, permission=permissions, expiry=expiry)
 
@@ -92,12 +96,16 @@ def container_sas(container, permissions):
         pytest.param(lambda store: store.guarantees(), id="guarantees"),
     ],
 )
-def test_missing_container_is_an_error(open_store, operation):
+def test_missing_container_is_an_error(
+    open_store: Callable[..., AzureObjectStore], operation: Callable[[AzureObjectStore], object]
+) -> None:
     with pytest.raises(StoreMisconfigured, match="container missing does not exist"):
         operation(open_store(container="missing"))
 
 
-def test_wrong_key_is_denied_until_the_file_is_rotated(open_store, tmp_path):
+def test_wrong_key_is_denied_until_the_file_is_rotated(
+    open_store: Callable[..., AzureObjectStore], tmp_path: Path
+) -> None:
     key_file = tmp_path / "key"
     key_file.write_text("d3Jvbmc=")
     store = open_store(account_key_file=key_file)
@@ -109,7 +117,9 @@ def test_wrong_key_is_denied_until_the_file_is_rotated(open_store, tmp_path):
     assert store.guarantees().can_write
 
 
-def test_read_only_sas_token_cannot_write_until_it_is_replaced(open_store, container, tmp_path):
+def test_read_only_sas_token_cannot_write_until_it_is_replaced(
+    open_store: Callable[..., AzureObjectStore], container: str, tmp_path: Path
+) -> None:
     token_file = tmp_path / "token"
     token_file.write_text(container_sas(container, "rl"))
     store = open_store(account_key_file=None, sas_token_file=token_file)
@@ -126,7 +136,9 @@ def test_read_only_sas_token_cannot_write_until_it_is_replaced(open_store, conta
     assert list(store.list("")) == []
 
 
-def test_connection_string_is_the_only_required_setting(azurite, container, open_store, monkeypatch):
+def test_connection_string_is_the_only_required_setting(
+    azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore], monkeypatch: pytest.MonkeyPatch
+) -> None:
     azurite.plant(container, "data", b"x")
     monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", azurite.connection_string)
 
@@ -136,7 +148,9 @@ def test_connection_string_is_the_only_required_setting(azurite, container, open
 @pytest.mark.parametrize(
     ("size", "header"), [(10, "If-None-Match"), (len(BODY), "If-None-Match"), (len(BODY), "Content-MD5")]
 )
-def test_upload_succeeds_if_the_response_to_a_commit_or_block_is_lost(azurite, open_store, size, header):
+def test_upload_succeeds_if_the_response_to_a_commit_or_block_is_lost(
+    azurite: Azurite, open_store: Callable[..., AzureObjectStore], size: int, header: str
+) -> None:
     with intercept_once(azurite, lambda request: header in request.headers, lambda _: b"") as endpoint:
         entry = upload(open_store(endpoint=endpoint), "data", BODY[:size])
 
@@ -144,7 +158,7 @@ def test_upload_succeeds_if_the_response_to_a_commit_or_block_is_lost(azurite, o
     assert read(open_store(), "data") == BODY[:size]
 
 
-def test_concurrent_uploads_of_one_key_do_not_mix_their_blocks(open_store):
+def test_concurrent_uploads_of_one_key_do_not_mix_their_blocks(open_store: Callable[..., AzureObjectStore]) -> None:
     store = open_store()
     winner = store.begin_upload("data")
     loser = store.begin_upload("data")
@@ -159,7 +173,9 @@ def test_concurrent_uploads_of_one_key_do_not_mix_their_blocks(open_store):
     assert read(store, "data") == BODY
 
 
-def test_abort_keeps_a_blob_that_is_committed_just_before_the_deletion(azurite, open_store):
+def test_abort_keeps_a_blob_that_is_committed_just_before_the_deletion(
+    azurite: Azurite, open_store: Callable[..., AzureObjectStore]
+) -> None:
     store = open_store()
     pending = store.begin_upload("data")
     pending.write(BODY)
@@ -175,13 +191,17 @@ def test_abort_keeps_a_blob_that_is_committed_just_before_the_deletion(azurite, 
     assert read(store, "data") == BODY
 
 
-def test_empty_blob_is_not_an_unfinished_upload(azurite, container, open_store):
+def test_empty_blob_is_not_an_unfinished_upload(
+    azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
+) -> None:
     azurite.plant(container, "empty", b"")
 
     assert list(open_store().unfinished_uploads("")) == []
 
 
-def test_read_resumes_after_a_truncated_response(azurite, container, open_store):
+def test_read_resumes_after_a_truncated_response(
+    azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
+) -> None:
     azurite.plant(container, "data", BODY)
 
     def is_second_range(request):
@@ -191,7 +211,9 @@ def test_read_resumes_after_a_truncated_response(azurite, container, open_store)
         assert read(open_store(endpoint=endpoint), "data") == BODY
 
 
-def test_read_fails_if_the_blob_is_replaced(azurite, container, open_store):
+def test_read_fails_if_the_blob_is_replaced(
+    azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
+) -> None:
     azurite.plant(container, "data", BODY)
 
     with open_store().read("data") as chunks:
@@ -201,14 +223,18 @@ def test_read_fails_if_the_blob_is_replaced(azurite, container, open_store):
             next(chunks)
 
 
-def test_read_returns_the_stored_bytes_of_a_blob_with_a_content_encoding(azurite, container, open_store):
+def test_read_returns_the_stored_bytes_of_a_blob_with_a_content_encoding(
+    azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
+) -> None:
     compressed = gzip.compress(BODY)
     azurite.plant(container, "etcd.db.gz", compressed, content_settings=ContentSettings(content_encoding="gzip"))
 
     assert read(open_store(), "etcd.db.gz") == compressed
 
 
-def test_transfers_use_bounded_memory(open_store, request):
+def test_transfers_use_bounded_memory(
+    open_store: Callable[..., AzureObjectStore], request: pytest.FixtureRequest
+) -> None:
     # tracemalloc also counts an untouched list of 8 times the range size, which the SDK allocates in each thread.
     store = open_store(block_size_bytes=256 * 1024, transfer_threads=2)
     upload(store, "warm-up", BODY)
@@ -226,7 +252,9 @@ def test_transfers_use_bounded_memory(open_store, request):
     assert tracemalloc.get_traced_memory()[1] < 10 * MIB
 
 
-def test_presigned_url_can_only_read_one_blob(azurite, container, open_store):
+def test_presigned_url_can_only_read_one_blob(
+    azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
+) -> None:
     azurite.plant(container, "on demand+1/first", b"x")
     azurite.plant(container, "on demand+1/second", b"y")
 
@@ -237,7 +265,9 @@ def test_presigned_url_can_only_read_one_blob(azurite, container, open_store):
     assert requests.delete(url, timeout=30).status_code == 403
 
 
-def test_directory_entries_are_not_objects(azurite, container, open_store):
+def test_directory_entries_are_not_objects(
+    azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
+) -> None:
     for name in ("v1", "v1/empty", "v1/empty/snapshots", "v1/prod"):
         azurite.plant(container, name, b"", metadata={"hdi_isfolder": "true"})
     azurite.plant(container, "v1/prod/data", b"x")
@@ -251,7 +281,9 @@ def test_directory_entries_are_not_objects(azurite, container, open_store):
         read(store, "v1/prod")
 
 
-def test_keys_with_empty_segments_are_visible_only_if_allowed(azurite, container, open_store):
+def test_keys_with_empty_segments_are_visible_only_if_allowed(
+    azurite: Azurite, container: str, open_store: Callable[..., AzureObjectStore]
+) -> None:
     azurite.plant(container, "prod//etcd.db", b"x")
     store = open_store(allow_empty_segments=True)
 
@@ -260,11 +292,16 @@ def test_keys_with_empty_segments_are_visible_only_if_allowed(azurite, container
     assert read(store, "prod//etcd.db") == b"x"
 
 
-@pytest.mark.parametrize("protection", ["acquire_lease", "create_snapshot"])
-def test_blob_with_a_lease_or_snapshot_is_locked(azurite, container, open_store, protection):
+@pytest.mark.parametrize("protect", [BlobClient.acquire_lease, BlobClient.create_snapshot])
+def test_blob_with_a_lease_or_snapshot_is_locked(
+    azurite: Azurite,
+    container: str,
+    open_store: Callable[..., AzureObjectStore],
+    protect: Callable[[BlobClient], object],
+) -> None:
     azurite.plant(container, "data", b"x")
     with azurite.client() as client:
-        getattr(client.get_blob_client(container, "data"), protection)()
+        protect(client.get_blob_client(container, "data"))
 
     with pytest.raises(ObjectLocked):
         open_store().delete("data")

@@ -1,5 +1,7 @@
 """Transfers to and from fake-gcs-server, through a gateway that injects network failures."""
 
+from __future__ import annotations
+
 import json
 import random
 import subprocess
@@ -7,23 +9,29 @@ import sys
 import threading
 import tracemalloc
 import uuid
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from etcd_dr.adapters.stores.gcs import GcsObjectStore, client
 from etcd_dr.config.stores import GcsSection
 from etcd_dr.errors import Cancelled, ObjectExists, ObjectMissing, StoreError, StoreMisconfigured, StoreUnreachable
+from etcd_dr.ports.object_store import StoreEntry
 from fakes.context import fake_context
-from fakes.gcs import disconnect, error_response, scripted_endpoint
+from fakes.gcs import ScriptedEndpoint, disconnect, error_response, scripted_endpoint
+from fakes.loopback import Http
+from real.peers.gcs_server import GcsServer
 from real.slow_machine import LONG_STORE_TIMEOUTS
 
 PART_BYTES = 1 << 20
 BODY = random.Random(1).randbytes(2 * PART_BYTES + 100)
 
 
-def forward(server, request, *, lose_response=False, truncate_at=None, ignore_range=False):
+def forward(server: GcsServer, request: Http, *, lose_response=False, truncate_at=None, ignore_range=False) -> None:
     """Pass a request to the emulator, and return its response to the client."""
     if ignore_range:
         del request.headers["Range"]
@@ -43,49 +51,53 @@ def forward(server, request, *, lose_response=False, truncate_at=None, ignore_ra
     request.wfile.write(response.content[:truncate_at])
 
 
-def open_store(settings, *, context=None, allow_empty_segments=False, **overrides):
+def open_store(
+    settings: dict[str, Any], *, context=None, allow_empty_segments=False, **overrides
+) -> closing[GcsObjectStore]:
     section = GcsSection(**settings | overrides)
     return closing(
         GcsObjectStore(section, prefix="", context=context or fake_context(), allow_empty_segments=allow_empty_segments)
     )
 
 
-def upload_body(store, body=BODY):
+def upload_body(store: GcsObjectStore, body=BODY) -> StoreEntry:
     upload = store.begin_upload("data")
     upload.write(body)
     return upload.commit()
 
 
-def read_body(store):
+def read_body(store: GcsObjectStore) -> bytes:
     with store.read("data") as chunks:
         return b"".join(chunks)
 
 
 @pytest.fixture
-def relay(gcs_server):
+def relay(gcs_server: GcsServer) -> Callable[..., None]:
     return partial(forward, gcs_server)
 
 
 @pytest.fixture
-def gateway(relay):
+def gateway(relay: Callable[..., None]) -> Iterator[ScriptedEndpoint]:
     with scripted_endpoint(relay) as endpoint:
         yield endpoint
 
 
 @pytest.fixture
-def bucket(gcs_server):
+def bucket(gcs_server: GcsServer) -> str:
     return gcs_server.make_bucket(f"test-{uuid.uuid4().hex}")
 
 
 @pytest.fixture
-def settings(gcs_server, gateway, bucket, tmp_path, monkeypatch):
+def settings(
+    gcs_server: GcsServer, gateway: ScriptedEndpoint, bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> dict[str, Any]:
     monkeypatch.setattr(client, "_MAX_DELAY_SECONDS", 0.01)
     overrides = {"endpoint": gateway.url, "part_size_bytes": PART_BYTES, **LONG_STORE_TIMEOUTS}
     return gcs_server.settings(bucket, tmp_path) | overrides
 
 
 @pytest.fixture
-def store(settings):
+def store(settings: dict[str, Any]) -> Iterator[GcsObjectStore]:
     with open_store(settings) as store:
         yield store
 
@@ -104,7 +116,9 @@ def store(settings):
         upload_body,
     ],
 )
-def test_reports_a_bucket_that_was_deleted_while_in_use(operation, store, gcs_server, bucket):
+def test_reports_a_bucket_that_was_deleted_while_in_use(
+    operation: Callable[[GcsObjectStore], object], store: GcsObjectStore, gcs_server: GcsServer, bucket: str
+) -> None:
     with pytest.raises(ObjectMissing):
         store.head("data")
     gcs_server.request("DELETE", f"/storage/v1/b/{bucket}").raise_for_status()
@@ -113,7 +127,9 @@ def test_reports_a_bucket_that_was_deleted_while_in_use(operation, store, gcs_se
         operation(store)
 
 
-def test_create_only_write_succeeds_if_its_response_is_lost(store, gateway, relay):
+def test_create_only_write_succeeds_if_its_response_is_lost(
+    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     gateway.script = [partial(relay, lose_response=True)]
 
     entry = store.put("lock", b"owner", if_absent=True)
@@ -122,7 +138,9 @@ def test_create_only_write_succeeds_if_its_response_is_lost(store, gateway, rela
     assert [request.method for request in gateway.requests] == ["POST", "POST", "GET"]
 
 
-def test_retried_write_does_not_claim_an_identical_object_of_another_writer(store, gateway, relay):
+def test_retried_write_does_not_claim_an_identical_object_of_another_writer(
+    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     store.put("lock", b"owner", if_absent=True)
     gateway.script = [partial(relay, lose_response=True)]
 
@@ -130,7 +148,9 @@ def test_retried_write_does_not_claim_an_identical_object_of_another_writer(stor
         store.put("lock", b"owner", if_absent=True)
 
 
-def test_upload_retries_each_request(store, gateway, relay):
+def test_upload_retries_each_request(
+    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     gateway.script = [error_response(503), disconnect, relay] * 4
 
     upload_body(store)
@@ -139,14 +159,18 @@ def test_upload_retries_each_request(store, gateway, relay):
     assert read_body(store) == BODY
 
 
-def test_upload_succeeds_if_the_final_response_is_lost(store, gateway, relay):
+def test_upload_succeeds_if_the_final_response_is_lost(
+    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     gateway.script = [relay, relay, relay, partial(relay, lose_response=True)]
 
     assert upload_body(store).size_bytes == len(BODY)
     assert read_body(store) == BODY
 
 
-def test_upload_fails_if_the_store_keeps_only_some_of_a_part(store, gateway, relay):
+def test_upload_fails_if_the_store_keeps_only_some_of_a_part(
+    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     gateway.script = [relay, lambda request: request.reply(308, {"Range": "bytes=0-262143"}, b"")]
 
     with pytest.raises(StoreError):
@@ -155,7 +179,9 @@ def test_upload_fails_if_the_store_keeps_only_some_of_a_part(store, gateway, rel
     assert list(store.list("")) == []
 
 
-def test_failed_upload_raises_from_write_and_cannot_be_committed(settings, gateway, relay):
+def test_failed_upload_raises_from_write_and_cannot_be_committed(
+    settings: dict[str, Any], gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     gateway.script = [relay]
     gateway.default = disconnect
 
@@ -167,7 +193,9 @@ def test_failed_upload_raises_from_write_and_cannot_be_committed(settings, gatew
             upload.commit()
 
 
-def test_conflict_at_the_start_of_an_upload_is_raised_by_commit(store, gateway):
+def test_conflict_at_the_start_of_an_upload_is_raised_by_commit(
+    store: GcsObjectStore, gateway: ScriptedEndpoint
+) -> None:
     store.put("data", b"first", if_absent=True)
     gateway.script = [error_response(412)]
     upload = store.begin_upload("data")
@@ -177,7 +205,9 @@ def test_conflict_at_the_start_of_an_upload_is_raised_by_commit(store, gateway):
         upload.commit()
 
 
-def test_cancellation_interrupts_a_blocked_write(settings, gateway, relay):
+def test_cancellation_interrupts_a_blocked_write(
+    settings: dict[str, Any], gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     context = fake_context()
     finished = threading.Event()
 
@@ -194,7 +224,7 @@ def test_cancellation_interrupts_a_blocked_write(settings, gateway, relay):
 
 
 @pytest.mark.parametrize("is_aborted", [True, False])
-def test_abandoned_upload_stops_its_thread_and_stays_invisible(is_aborted, store):
+def test_abandoned_upload_stops_its_thread_and_stays_invisible(is_aborted: bool, store: GcsObjectStore) -> None:
     earlier_threads = set(threading.enumerate())
     upload = store.begin_upload("data")
     upload.write(BODY)
@@ -209,7 +239,9 @@ def test_abandoned_upload_stops_its_thread_and_stays_invisible(is_aborted, store
     assert list(store.list("")) == []
 
 
-def test_process_exit_commits_nothing_and_the_sdk_prints_nothing(store, settings):
+def test_process_exit_commits_nothing_and_the_sdk_prints_nothing(
+    store: GcsObjectStore, settings: dict[str, Any]
+) -> None:
     program = f"""
 import logging, sys
 sys.path = {sys.path!r}
@@ -225,11 +257,12 @@ upload.write(bytes({len(BODY)}))
 
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
 
-    assert (result.returncode, result.stderr) == (0, "")
+    assert result.returncode == 0
+    assert result.stderr == ""
     assert list(store.list("")) == []
 
 
-def test_transfers_use_bounded_memory(settings, gcs_server):
+def test_transfers_use_bounded_memory(settings: dict[str, Any], gcs_server: GcsServer) -> None:
     with open_store(settings, endpoint=gcs_server.endpoint) as store:
         store.guarantees()
         tracemalloc.start()
@@ -248,7 +281,9 @@ def test_transfers_use_bounded_memory(settings, gcs_server):
     assert peak_bytes < 8 * PART_BYTES
 
 
-def test_download_resumes_after_repeated_failures(store, gateway, relay):
+def test_download_resumes_after_repeated_failures(
+    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     upload_body(store)
     gateway.script = [partial(relay, truncate_at=0), partial(relay, truncate_at=500_000), error_response(503)] * 3
 
@@ -256,7 +291,9 @@ def test_download_resumes_after_repeated_failures(store, gateway, relay):
     assert gateway.requests[-1].headers["Range"] == "bytes=1500000-"
 
 
-def test_download_does_not_mix_two_generations(store, gateway, relay, gcs_server, bucket):
+def test_download_does_not_mix_two_generations(
+    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None], gcs_server: GcsServer, bucket: str
+) -> None:
     upload_body(store)
     gateway.script = [partial(relay, truncate_at=1000)]
 
@@ -266,7 +303,9 @@ def test_download_does_not_mix_two_generations(store, gateway, relay, gcs_server
             list(chunks)
 
 
-def test_download_fails_if_a_proxy_ignores_the_range(store, gateway, relay):
+def test_download_fails_if_a_proxy_ignores_the_range(
+    store: GcsObjectStore, gateway: ScriptedEndpoint, relay: Callable[..., None]
+) -> None:
     upload_body(store)
     gateway.script = [partial(relay, truncate_at=1000), partial(relay, ignore_range=True)]
 
@@ -275,7 +314,13 @@ def test_download_fails_if_a_proxy_ignores_the_range(store, gateway, relay):
 
 
 @pytest.mark.parametrize("overrides", [{}, {"credentials_file": None}], ids=["key", "anonymous"])
-def test_presigned_url_downloads_the_object(overrides, settings, gcs_server, bucket, monkeypatch):
+def test_presigned_url_downloads_the_object(
+    overrides: dict[str, Any],
+    settings: dict[str, Any],
+    gcs_server: GcsServer,
+    bucket: str,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("STORAGE_EMULATOR_HOST", gcs_server.endpoint)
     gcs_server.plant(bucket, "k3s/on demand", b"snapshot")
 
@@ -285,7 +330,9 @@ def test_presigned_url_downloads_the_object(overrides, settings, gcs_server, buc
     assert gcs_server.request("GET", url.removeprefix(gcs_server.endpoint)).content == b"snapshot"
 
 
-def test_keys_with_empty_segments_are_available_only_on_request(store, settings, gcs_server, bucket):
+def test_keys_with_empty_segments_are_available_only_on_request(
+    store: GcsObjectStore, settings: dict[str, Any], gcs_server: GcsServer, bucket: str
+) -> None:
     gcs_server.plant(bucket, "prod//etcd.db", b"snapshot")
 
     with open_store(settings, allow_empty_segments=True) as external:

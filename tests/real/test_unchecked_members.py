@@ -1,4 +1,4 @@
-"""`--insecure-skip-tls-verify` with real etcd: commands work with certificates that nobody would accept."""
+"""Tests `--insecure-skip-tls-verify` against a real etcd with invalid certificates."""
 
 from __future__ import annotations
 
@@ -12,40 +12,42 @@ from fakes.etcd_section import authority_in
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
 
-SKIPPED = "--insecure-skip-tls-verify"
+SKIP_VERIFY = "--insecure-skip-tls-verify"
 NOTE = "note: TLS certificate verification is disabled"
 
 
-def show(cluster: LocalCluster, shown: TlsFiles) -> None:
-    """Let the member show this certificate from its next connection on: etcd reads the files each time."""
-    own = cluster.directory / "pki"
-    shown.key.replace(own / "server.key")
-    shown.certificate.replace(own / "server.crt")
+def install_certificate(cluster: LocalCluster, tls: TlsFiles) -> None:
+    """Replace the member's certificate. etcd reads the files again for each connection."""
+    pki = cluster.directory / "pki"
+    tls.key.replace(pki / "server.key")
+    tls.certificate.replace(pki / "server.crt")
 
 
-def test_member_is_asked_whatever_its_certificate_says(
+def test_invalid_certificates_are_accepted_only_without_verification(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
-    """A stranger's, good for no server, or expired: refused, and asked once nobody checks. Health still judges it."""
-    cluster, now = fresh_cluster(size=1), datetime.now(UTC)
+    """Covers a foreign, a client-only and an expired certificate. `health` still reports the expiry."""
+    cluster = fresh_cluster(size=1)
+    now = datetime.now(UTC)
     command = command_line(cluster, tmp_path)
-    stranger = authority_in(tmp_path / "stranger")
-    expired = stranger.issue("old", valid_until=now - timedelta(days=1))
+    foreign_ca = authority_in(tmp_path / "stranger")
+    expired = foreign_ca.issue("old", valid_until=now - timedelta(days=1))
 
-    for shown in (stranger.issue("self"), stranger.issue("client", serves=False), expired):
-        show(cluster, shown)
+    for tls in (foreign_ca.issue("self"), foreign_ca.issue("client", serves=False), expired):
+        install_certificate(cluster, tls)
 
-        refused = command("snapshot", "save", "-o", "json")
-        saved = command("snapshot", "save", SKIPPED, "-o", "json")
-        seen = command("members", "-o", "json", environment={"ETCDCTL_INSECURE_SKIP_TLS_VERIFY": "true"})
+        rejected = command("snapshot", "save", "-o", "json")
+        saved = command("snapshot", "save", SKIP_VERIFY, "-o", "json")
+        members = command("members", "-o", "json", environment={"ETCDCTL_INSECURE_SKIP_TLS_VERIFY": "true"})
 
-        assert (refused.status, refused.error["code"]) == (TlsRefused.exit_status, "etcd.tls")
+        assert rejected.status == TlsRefused.exit_status
+        assert rejected.error["code"] == "etcd.tls"
         assert saved.status == 0, saved.err
         assert saved.err.count(NOTE) == 1
-        assert [member["role"] for member in seen.document["members"]] == ["leader"]
-        assert seen.err.count(NOTE) == 1
+        assert [member["role"] for member in members.document["members"]] == ["leader"]
+        assert members.err.count(NOTE) == 1
 
-    report = command("health", SKIPPED, "--no-snapshots", "-o", "json").document
+    report = command("health", SKIP_VERIFY, "--no-snapshots", "-o", "json").document
 
     assert "certificate.expired" in {finding["code"] for finding in report["findings"]}
     assert "endpoint.unreachable" not in {finding["code"] for finding in report["findings"]}

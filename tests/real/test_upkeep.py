@@ -1,4 +1,4 @@
-"""Real members are defragmented while a client writes, by the command and by the operator, and through Talos."""
+"""Defragments real members with the CLI, with the operator and through the Talos API."""
 
 from __future__ import annotations
 
@@ -19,26 +19,27 @@ from fakes.until import settled
 from real.etcd_command_line import command_line
 from real.full_database import has_room
 from real.operator_process import OperatorUnderTest, operator_settings
-from real.peers.local_cluster import LocalCluster
+from real.peers.local_cluster import LocalCluster, encoded
 from real.peers.talos import TalosDouble
 from real.talos_site import Site
 from scenarios.documented_json import differences, examples
 
-FormCluster, MakeDouble = Callable[..., LocalCluster], Callable[..., TalosDouble]
+FreshCluster = Callable[..., LocalCluster]
+MakeDouble = Callable[..., TalosDouble]
 DEFRAGMENT = ("members", "defragment", "-o", "json")
 
 
 def fragment(cluster: LocalCluster) -> None:
-    """Leave 1 MB in use in files of 25 MB, more than buffers on the way take of a snapshot."""
+    """Grow the databases to 25 MB with 1 MB in use. A snapshot of that size does not fit in the network buffers."""
     with cluster.members[0].gateway(timeout_seconds=60) as gateway:
         revisions = [gateway.put_through(b"/again", os.urandom(1_000_000)) for _ in range(25)]
         gateway.call_through("/v3/kv/compaction", {"revision": revisions[-1], "physical": True})
-        for _ in range(3):  # pages are free from the next commits on
+        for _ in range(3):  # bbolt frees the pages only in later commits.
             gateway.put_through(b"/small", b"")
 
 
 def write(cluster: LocalCluster, stop: Event) -> int:
-    """Write one new key after the other, and return how many."""
+    """Write new keys until `stop` is set, and return their number."""
     written = 0
     with cluster.members[0].gateway(timeout_seconds=60) as gateway:
         while not stop.wait(0.02):
@@ -48,8 +49,11 @@ def write(cluster: LocalCluster, stop: Event) -> int:
 
 
 @pytest.mark.every_etcd
-def test_command_spares_a_snapshot_and_a_client_goes_on_writing(fresh_cluster: FormCluster, tmp_path: Path) -> None:
-    cluster, stop = fresh_cluster(), Event()
+def test_defragmentation_interrupts_neither_a_snapshot_nor_a_writer(
+    fresh_cluster: FreshCluster, tmp_path: Path
+) -> None:
+    cluster = fresh_cluster()
+    stop = Event()
     cli = command_line(cluster, tmp_path)
     connector = GrpcEtcdConnector(etcd_section(cluster.endpoints, cluster.client_tls), clock=SystemClock())
     fragment(cluster)
@@ -60,37 +64,40 @@ def test_command_spares_a_snapshot_and_a_client_goes_on_writing(fresh_cluster: F
         member.snapshot(stall_deadline=300, total_deadline=300) as stream,
     ):
         next(iter(stream))
-        refused = cli(*DEFRAGMENT, "--yes")
-    assert (refused.status, refused.document["obstacle"]["reason"]) == (75, "snapshot")
-    planned = settled(lambda: cli(*DEFRAGMENT, "--dry-run"), lambda done: done.status == 0).document
-    assert ([each["is_leader"] for each in planned["plan"]], planned["defragmented"]) == ([False, False, True], [])
-    assert "add --yes" in settled(lambda: cli(*DEFRAGMENT), lambda done: done.status != 75).err
+        rejected = cli(*DEFRAGMENT, "--yes")
+    assert rejected.status == 75
+    assert rejected.document["obstacle"]["reason"] == "snapshot"
+    planned = settled(lambda: cli(*DEFRAGMENT, "--dry-run"), lambda result: result.status == 0).document
+    assert [entry["is_leader"] for entry in planned["plan"]] == [False, False, True]
+    assert planned["defragmented"] == []
+    assert "add --yes" in settled(lambda: cli(*DEFRAGMENT), lambda result: result.status != 75).err
 
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(write, cluster, stop)
         try:
-            done = settled(lambda: cli(*DEFRAGMENT, "--yes"), lambda done: done.document["defragmented"])
+            result = settled(lambda: cli(*DEFRAGMENT, "--yes"), lambda result: result.document["defragmented"])
         finally:
             stop.set()
 
-    assert (done.status, list(differences(examples()["members defragment"], done.document))) == (0, [])
-    assert [each["freed_bytes"] > 20e6 for each in done.document["defragmented"]] == [True] * 3
+    assert result.status == 0
+    assert list(differences(examples()["members defragment"], result.document)) == []
+    assert [entry["freed_bytes"] > 20e6 for entry in result.document["defragmented"]] == [True] * 3
     with cluster.gateway() as gateway:
-        counted = gateway.call_through(
-            "/v3/kv/range", {"key": "L3dyaXR0ZW4v", "range_end": "L3dyaXR0ZW4w", "count_only": True}
+        response = gateway.call_through(
+            "/v3/kv/range", {"key": encoded(b"/written/"), "range_end": encoded(b"/written0"), "count_only": True}
         )
-    assert int(counted["count"]) == writer.result() > 0
-    assert cli("health", "-o", "json").document["defragmented"] == done.document["defragmented"]
+    assert int(response["count"]) == writer.result() > 0
+    assert cli("health", "-o", "json").document["defragmented"] == result.document["defragmented"]
     assert cli("health").out.count("MB freed") == 3
 
 
 @pytest.mark.every_etcd
-def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FormCluster, tmp_path: Path) -> None:
+def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     cluster = fresh_cluster(quota_bytes=16 << 20)
     cli = command_line(cluster, tmp_path)
 
     def defragment_when_needed() -> Done:
-        return settled(lambda: cli(*DEFRAGMENT, "--when-needed", "--yes"), lambda done: done.status != 75)
+        return settled(lambda: cli(*DEFRAGMENT, "--when-needed", "--yes"), lambda result: result.status != 75)
 
     with cluster.gateway() as gateway:
         while has_room(gateway, b"/again", os.urandom(500_000)):
@@ -98,33 +105,38 @@ def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FormClust
         full = defragment_when_needed()
         revision = gateway.call_through("/v3/kv/range", {"key": "AA=="})["header"]["revision"]
         gateway.call_through("/v3/kv/compaction", {"revision": revision, "physical": True})
-        freed = settled(lambda: cli(*DEFRAGMENT, "--yes"), lambda done: done.status != 75)
+        freed = settled(lambda: cli(*DEFRAGMENT, "--yes"), lambda result: result.status != 75)
         idle = defragment_when_needed()
         text = cli("members", "defragment", "--when-needed")
         for alarm in gateway.call_through("/v3/maintenance/alarm", {"action": "GET"})["alarms"]:
             gateway.call_through("/v3/maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
-        disarmed = settled(defragment_when_needed, lambda done: done.status == 0)
+        disarmed = settled(defragment_when_needed, lambda result: result.status == 0)
 
-    assert (full.status, full.document["alarm"]["kind"]) == (1, "NOSPACE")
-    assert (freed.status, freed.document["alarm"]["kind"]) == (1, "NOSPACE")
+    assert full.status == 1
+    assert full.document["alarm"]["kind"] == "NOSPACE"
+    assert freed.status == 1
+    assert freed.document["alarm"]["kind"] == "NOSPACE"
     assert "Compact" not in freed.document["alarm"]["next_step"]
-    assert (idle.status, idle.document["defragmented"]) == (1, [])
+    assert idle.status == 1
+    assert idle.document["defragmented"] == []
     assert "alarm disarm" in text.out
-    assert (disarmed.status, disarmed.document["alarm"]) == (0, None)
+    assert disarmed.status == 0
+    assert disarmed.document["alarm"] is None
 
 
 def test_talos_nodes_are_defragmented_through_the_machine_api(talos_double: MakeDouble, tmp_path: Path) -> None:
     site = Site(talos_double(nodes=3), tmp_path)
 
-    done = settled(lambda: site(*DEFRAGMENT, "--yes"), lambda done: done.status != 75)
+    result = settled(lambda: site(*DEFRAGMENT, "--yes"), lambda result: result.status != 75)
 
-    assert (done.status, len(done.document["defragmented"])) == (0, 3)
-    assert "cannot check the free disk space" not in done.err
+    assert result.status == 0
+    assert len(result.document["defragmented"]) == 3
+    assert "cannot check the free disk space" not in result.err
 
 
-@pytest.mark.matrix  # it looks once a minute
+@pytest.mark.matrix  # The operator checks only once a minute.
 @pytest.mark.timeout(900)
-def test_operator_defragments_when_needed(fresh_cluster: FormCluster, tmp_path: Path) -> None:
+def test_operator_defragments_when_needed(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     cluster = fresh_cluster()
     fragment(cluster)
     health = {"interval": "1s", "thresholds": {"fragmented_min_bytes": 1000}}

@@ -1,4 +1,4 @@
-"""Real snapshots as other tools pack them: dated, watched with credentials that can only read, and restored."""
+"""Verifies and restores real snapshots in the formats of other backup tools."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from real.store_settings import open_bucket, s3_section
 
 
 @pytest.mark.quick
-def test_backups_in_a_bucket_are_proven_drilled_and_listed_by_a_reader(
+def test_backups_are_verified_drilled_and_fetched_with_read_only_access(
     shared_cluster: LocalCluster,
     etcd_binaries: EtcdBinaries,
     stock_tools: StockTools,
@@ -34,7 +34,7 @@ def test_backups_in_a_bucket_are_proven_drilled_and_listed_by_a_reader(
     s3_bucket: str,
     tmp_path: Path,
 ) -> None:
-    """Equal to the live members, restorable out of k3s' zip, a source for every command; the bucket is as it was."""
+    """The bucket contains a k3s zip file, a plain snapshot and an empty file."""
     plain = stock_tools.save_snapshot(shared_cluster, tmp_path / "saved.db")
     an_hour_ago = datetime.now(UTC) - timedelta(hours=1)
     names = {
@@ -57,17 +57,17 @@ def test_backups_in_a_bucket_are_proven_drilled_and_listed_by_a_reader(
         (tmp_path / "etcd-dr.yaml").write_text(dump_yaml({"clusters": [cluster], "stores": [watched, own]}))
         cli.environment = {"ETCD_DR_TEST_ETCD_DIRS": str(etcd_binaries.etcd.parent), "PATH": ""}
 
-        looked = cli("watch", "--drill", "-o", "json")
+        watch_result = cli("watch", "--drill", "-o", "json")
         listed = cli("snapshot", "list", "-o", "json")
         fetched = cli("snapshot", "fetch", "--to", tmp_path / "fetched.db")
         after = list(admin.list(""))
 
-    assert looked.status == 0, looked.err + looked.out
-    found = looked.document
-    assert found["drill_problem"] is None
-    files = [(each["proven"], each["is_good"]) for each in found["files"]]
+    assert watch_result.status == 0, watch_result.err + watch_result.out
+    report = watch_result.document
+    assert report["drill_problem"] is None
+    files = [(file["proven"], file["is_good"]) for file in report["files"]]
     assert files == [("restorable", True), ("consistent", True), (None, False)]
-    assert found["restored_in_seconds"] > 0
+    assert report["restored_in_seconds"] > 0
     assert len(listed.document["snapshots"]) == 2
     assert fetched.status == 0, fetched.err
     assert (tmp_path / "fetched.db").read_bytes() == plain.read_bytes()
@@ -75,27 +75,28 @@ def test_backups_in_a_bucket_are_proven_drilled_and_listed_by_a_reader(
 
 
 @pytest.mark.quick
-def test_lost_cluster_comes_back_from_a_backup_that_nothing_had_read_before(
+def test_lost_cluster_is_restored_from_a_backup_that_was_never_verified(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
 ) -> None:
-    """A new machine has the configuration alone: the plan finds the newest good file by itself, behind an empty one."""
+    """With only the configuration, the plan skips an empty file and selects the newest intact backup."""
     nodes = Nodes(fresh_cluster(size=1), tmp_path)
-    theirs, proofs = tmp_path / "snapshots", tmp_path / "proofs"
-    theirs.mkdir()
-    proofs.mkdir()
+    backup_dir = tmp_path / "snapshots"
+    results_dir = tmp_path / "proofs"
+    backup_dir.mkdir()
+    results_dir.mkdir()
     cluster = nodes.document["clusters"][0]
     del cluster["store"], nodes.document["encryption"]
     cluster["watch"] = {"store": "rke2-backups", "drill": "weekly"}
-    stores = {"rke2-backups": theirs, "proofs": proofs}
+    stores = {"rke2-backups": backup_dir, "proofs": results_dir}
     nodes.document["stores"] = [{"name": name, "directory": {"path": str(path)}} for name, path in stores.items()]
     nodes.write()
     with nodes.cluster.gateway() as gateway:
         gateway.put_through(b"/registry/pods/shop/web", b"as it was")
     saved = stock_tools.save_snapshot(nodes.cluster, tmp_path / "saved.db")
     an_hour_ago = int(datetime.now(UTC).timestamp()) - 3600
-    (theirs / f"etcd-snapshot-m1-{an_hour_ago}.zip").write_bytes(zipped({"etcd-snapshot": saved.read_bytes()}))
-    (theirs / f"etcd-snapshot-m1-{an_hour_ago + 1800}.zip").touch()
-    for file in theirs.iterdir():
+    (backup_dir / f"etcd-snapshot-m1-{an_hour_ago}.zip").write_bytes(zipped({"etcd-snapshot": saved.read_bytes()}))
+    (backup_dir / f"etcd-snapshot-m1-{an_hour_ago + 1800}.zip").touch()
+    for file in backup_dir.iterdir():
         os.utime(file, (an_hour_ago + 1800, an_hour_ago + 1800))
     nodes.wipe("m1")
 
@@ -107,34 +108,39 @@ def test_lost_cluster_comes_back_from_a_backup_that_nothing_had_read_before(
     assert json.loads(plan.read_text())["chosen"]["way"] == "restore"
     assert run.document["report"]["verification"]["is_as_predicted"] is True
     assert restored == "as it was\n"
-    assert sorted(file.stat().st_size > 0 for file in theirs.iterdir()) == [False, True]
+    assert sorted(file.stat().st_size > 0 for file in backup_dir.iterdir()) == [False, True]
 
 
 @pytest.mark.every_etcd
-def test_restore_that_raises_no_revision_takes_a_file_that_has_them_raised(
+def test_fetched_file_with_a_revision_bump_invalidates_old_watches(
     fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
 ) -> None:
-    """As k3s, RKE2, k0s and Talos restore: whoever had watched the lost revisions is told so, and lists again."""
+    """k3s, RKE2, k0s and Talos restore without a revision bump, so the file must already contain it."""
     cluster = fresh_cluster(size=1)
     version = EtcdVersion.parse(cluster.binaries.version)
     if version is None or not version.can_bump:
-        pytest.skip("this etcdctl cannot raise revisions")
-    theirs, [member] = tmp_path / "snapshots", cluster.members
-    theirs.mkdir()
+        pytest.skip("this etcd version cannot bump the revision")
+    backup_dir = tmp_path / "snapshots"
+    [member] = cluster.members
+    backup_dir.mkdir()
     stock_tools.change(cluster, "put", "kept", "as it was")
-    saved = stock_tools.save_snapshot(cluster, theirs / f"etcd-snapshot-m1-{int(datetime.now(UTC).timestamp())}")
+    saved = stock_tools.save_snapshot(cluster, backup_dir / f"etcd-snapshot-m1-{int(datetime.now(UTC).timestamp())}")
     os.utime(saved, (saved.stat().st_mtime - 120,) * 2)
     with cluster.gateway() as gateway:
-        seen = gateway.put(b"lost", b"written later")
+        lost_revision = gateway.put(b"lost", b"written later")
     environment = {"ETCD_DR_TEST_ETCD_DIRS": str(cluster.binaries.etcd.parent), "PATH": ""}
-    cli, file = CommandLine(tmp_path, environment), tmp_path / "raised.db"
-    stores = [{"name": "theirs", "directory": {"path": str(theirs)}}, {"name": "own", "directory": {"path": cli.store}}]
+    cli = CommandLine(tmp_path, environment)
+    file = tmp_path / "raised.db"
+    stores = [
+        {"name": "theirs", "directory": {"path": str(backup_dir)}},
+        {"name": "own", "directory": {"path": cli.store}},
+    ]
     watched = {"clusters": [{"name": "edge", "watch": {"store": "theirs"}}], "stores": stores}
     (tmp_path / "etcd-dr.yaml").write_text(dump_yaml(watched))
 
-    looked = cli("watch")
+    watch_result = cli("watch")
     fetched = cli("snapshot", "fetch", "--raised", "--to", file)
-    assert fetched.status == 0, fetched.err + looked.out
+    assert fetched.status == 0, fetched.err + watch_result.out
     member.stop()
     member.wipe()
     peer = member.settings.peer_url
@@ -143,9 +149,9 @@ def test_restore_that_raises_no_revision_takes_a_file_that_has_them_raised(
     cluster.start()
     cluster.wait_until_healthy()
     with pytest.raises(subprocess.CalledProcessError) as watching:
-        stock_tools.etcdctl(cluster, "watch", "lost", f"--rev={seen + 1}")
+        stock_tools.etcdctl(cluster, "watch", "lost", f"--rev={lost_revision + 1}")
 
     assert "compacted" in watching.value.stderr + watching.value.stdout
     assert stock_tools.etcdctl(cluster, "get", "", "--prefix") == "kept\nas it was\n"
     with cluster.gateway() as gateway:
-        assert gateway.put(b"lost", b"written anew") > seen + MIN_BUMP
+        assert gateway.put(b"lost", b"written anew") > lost_revision + MIN_BUMP

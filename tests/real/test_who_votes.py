@@ -1,4 +1,4 @@
-"""Who votes where real members' own records contradict each other."""
+"""Determines the voters when etcd's own records contradict each other."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ FreshCluster = Callable[..., LocalCluster]
 
 
 @pytest.mark.every_etcd
-def test_learner_whose_address_was_changed_brings_no_quorum_back(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """Up to 3.6 the member list calls it a voter: two of three would be a majority, and one of two is none."""
+def test_learner_with_an_updated_peer_url_does_not_count_toward_quorum(
+    fresh_cluster: FreshCluster, tmp_path: Path
+) -> None:
+    """Up to etcd 3.6, the member list shows this learner as a voter, which would make two of three a majority."""
     cluster = fresh_cluster(size=2)
     learner = cluster.add_learner("m3")
     with cluster.gateway() as gateway:
@@ -25,16 +27,16 @@ def test_learner_whose_address_was_changed_brings_no_quorum_back(fresh_cluster: 
         gateway.put_through(b"/registry/after", b"v")
     nodes = Nodes(cluster, tmp_path)
 
-    held = nodes.cli("health", "-o", "json").document
+    health = nodes.cli("health", "-o", "json").document
     nodes.cli("snapshot", "save")
-    shown = nodes.cli("snapshot", "show", "-o", "json").document
+    snapshot = nodes.cli("snapshot", "show", "-o", "json").document
     nodes.wipe("m2")
-    lost = nodes.cli("recover", "assess", "-o", "json").document
+    assessment = nodes.cli("recover", "assess", "-o", "json").document
 
-    assert (held["quorum"]["voters"], held["quorum"]["tolerance"]) == (2, 0)
-    learners = {each["name"] for each in shown["manifest"]["topology"] if each["is_learner"]}
-    assert learners == (
-        {"m3"} if cluster.binaries.release >= (3, 5) else set()
-    )  # 3.4 writes no votes into its database
-    assert lost["standing"] == "lost-for-good"
-    assert {each["name"] for each in lost["members"] if each["is_voter"]} == {"m1", "m2"}
+    assert health["quorum"]["voters"] == 2
+    assert health["quorum"]["tolerance"] == 0
+    learners = {member["name"] for member in snapshot["manifest"]["topology"] if member["is_learner"]}
+    # etcd 3.4 does not store the raft voter configuration in its database.
+    assert learners == ({"m3"} if cluster.binaries.release >= (3, 5) else set())
+    assert assessment["standing"] == "lost-for-good"
+    assert {member["name"] for member in assessment["members"] if member["is_voter"]} == {"m1", "m2"}

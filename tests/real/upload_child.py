@@ -1,9 +1,9 @@
-"""A process that uploads, to be killed or measured: `python upload_child.py SPEC` with SPEC as JSON.
+"""Uploads an object in a separate process, so that a test can kill it or measure its memory.
 
-    {"store": {"directory": …} or {"s3": …} as in the configuration, "key", "megabytes", "waits_after"}
+Usage: upload_child.py SPEC
 
-It prints `waiting` when `waits_after` MiB are written and then reads a line; at the end it prints one JSON object with
-the peak of its private memory above what it had before the first byte.
+SPEC is a JSON object with `store` (as in the configuration), `key`, `megabytes` and optionally `waits_after`. After
+`waits_after` MiB, the process prints `waiting` and reads a line. At the end, it prints its memory use as JSON.
 """
 
 from __future__ import annotations
@@ -24,40 +24,40 @@ _CHUNK = 64 * 1024
 
 
 def private_bytes() -> int:
-    """Return the memory that is this process's alone (Linux, smaps_rollup)."""
+    """Return the private memory of this process (Linux only)."""
     lines = Path("/proc/self/smaps_rollup").read_text().splitlines()
     return sum(int(line.split()[1]) * 1024 for line in lines if line.startswith(("Private_Dirty", "Private_Clean")))
 
 
-class PeakWatch:
-    """Samples private memory in a thread until left."""
+class MemorySampler:
+    """Samples private memory in a thread until the context exits."""
 
-    def __enter__(self) -> PeakWatch:
+    def __enter__(self) -> MemorySampler:
         self.before = self.peak = private_bytes()
-        self._ends = threading.Event()
-        self._thread = threading.Thread(target=self._watch)
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._sample)
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._ends.set()
+        self._stop.set()
         self._thread.join()
 
-    def _watch(self) -> None:
-        while not self._ends.wait(0.02):
+    def _sample(self) -> None:
+        while not self._stop.wait(0.02):
             self.peak = max(self.peak, private_bytes())
 
 
 def main() -> None:
     spec = json.loads(sys.argv[1])
     section = StoreSection.model_validate({"name": "child", **spec["store"]})
-    parts = {"clock": SystemClock(), "tokens": SystemTokens(), "events": NoEvents()}
-    context = SimpleNamespace(**parts, cancellation=CancellationSwitch(), fail_fast=False)
+    dependencies = {"clock": SystemClock(), "tokens": SystemTokens(), "events": NoEvents()}
+    context = SimpleNamespace(**dependencies, cancellation=CancellationSwitch(), fail_fast=False)
     store = open_store(section, context, None)  # type: ignore[arg-type]
     if spec.get("waits_after") is None:
-        store.put("warm/up", b"x", if_absent=True)  # connections, TLS and the probe are not what is measured
+        store.put("warm/up", b"x", if_absent=True)  # Exclude connections, TLS and the probe from the measurement.
     block = os.urandom(MIB)
-    with PeakWatch() as watch:
+    with MemorySampler() as memory:
         upload = store.begin_upload(spec["key"])
         for number in range(spec["megabytes"]):
             for start in range(0, MIB, _CHUNK):
@@ -66,7 +66,7 @@ def main() -> None:
                 print("waiting", flush=True)
                 sys.stdin.readline()
         upload.commit()
-    print(json.dumps({"before": watch.before, "growth": watch.peak - watch.before, "peak": watch.peak}), flush=True)
+    print(json.dumps({"before": memory.before, "growth": memory.peak - memory.before, "peak": memory.peak}), flush=True)
 
 
 if __name__ == "__main__":

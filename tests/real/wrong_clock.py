@@ -1,22 +1,28 @@
-"""Runs a Python program whose wall clock is off: python wrong_clock.py FILE PROGRAM …, where FILE has the seconds, and may change."""
+"""Runs a Python program with a shifted wall clock.
+
+Usage: wrong_clock.py FILE PROGRAM [ARGUMENT...]
+
+FILE contains the offset in seconds, and can change while the program runs.
+"""
 
 import datetime
 import runpy
 import sys
 from pathlib import Path
 
-_right, _file = datetime.datetime, Path(sys.argv[1])
+_real_datetime = datetime.datetime
+_offset_file = Path(sys.argv[1])
 
 
 class _AnyDatetime(type):
     def __instancecheck__(cls, instance: object) -> bool:
-        return isinstance(instance, _right)
+        return isinstance(instance, _real_datetime)
 
 
-class _WrongDatetime(_right, metaclass=_AnyDatetime):
+class _WrongDatetime(_real_datetime, metaclass=_AnyDatetime):
     @classmethod
     def now(cls, tz: datetime.tzinfo | None = None) -> datetime.datetime:  # type: ignore[override]
-        return _right.now(tz) + datetime.timedelta(seconds=float(_file.read_text() or 0))
+        return _real_datetime.now(tz) + datetime.timedelta(seconds=float(_offset_file.read_text() or 0))
 
 
 if __name__ == "__main__":
