@@ -2,27 +2,33 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import StoreUnreachable
 from etcd_dr.ports.signatures import NO_SIGNATURES
-from scenarios import test_copy_engine
+from scenarios import memory_stores
+from scenarios.memory_stores import MemoryStore
 
-signer = test_copy_engine.signer
-make_store = test_copy_engine.make_store
-main = test_copy_engine.main
-offsite = test_copy_engine.offsite
+signer = memory_stores.signer
+make_store = memory_stores.make_store
+main = memory_stores.main
+offsite = memory_stores.offsite
 
 
 @pytest.fixture
-def waiting(main):
+def waiting(main: MemoryStore) -> Snapshot:
     """The older of two snapshots, which is copied last."""
     older = main.save()
     main.save()
     return older
 
 
-def test_snapshot_that_was_never_received_is_not_reported_as_vanished(main, offsite, waiting):
+def test_snapshot_that_was_never_received_is_not_reported_as_vanished(
+    main: MemoryStore, offsite: MemoryStore, waiting: Snapshot
+) -> None:
     offsite.objects.fail_key(offsite.layout.manifest(waiting.id), StoreUnreachable("connection reset"))
     with pytest.raises(StoreUnreachable):
         offsite.copy_from(main)
@@ -34,7 +40,9 @@ def test_snapshot_that_was_never_received_is_not_reported_as_vanished(main, offs
 
 
 @pytest.mark.usefixtures("waiting")
-def test_run_without_the_main_store_does_not_forget_the_backlog(main, offsite, make_store):
+def test_run_without_the_main_store_does_not_forget_the_backlog(
+    main: MemoryStore, offsite: MemoryStore, make_store: Callable[[str], MemoryStore]
+) -> None:
     vault = make_store("vault")
     offsite.copy_from(main, should_stop=lambda: True)
     vault.copy_from(offsite)
@@ -47,7 +55,9 @@ def test_run_without_the_main_store_does_not_forget_the_backlog(main, offsite, m
 
 
 @pytest.mark.parametrize("is_locked", [False, True])
-def test_snapshot_that_is_lost_after_the_backlog_is_reported(main, offsite, waiting, is_locked):
+def test_snapshot_that_is_lost_after_the_backlog_is_reported(
+    main: MemoryStore, offsite: MemoryStore, waiting: Snapshot, is_locked: bool
+) -> None:
     offsite.copy_from(main, should_stop=lambda: True)
     for key in offsite.objects.keys:
         offsite.objects.lock(key, legal_hold=is_locked)
@@ -60,7 +70,7 @@ def test_snapshot_that_is_lost_after_the_backlog_is_reported(main, offsite, wait
     assert offsite.catalog.lost_ids == {str(waiting.id)}
 
 
-def test_unsigned_backlog_record_is_ignored(main, offsite, waiting):
+def test_unsigned_backlog_record_is_ignored(main: MemoryStore, offsite: MemoryStore, waiting: Snapshot) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(offsite.objects, "signatures", NO_SIGNATURES)
         offsite.copy_from(main, should_stop=lambda: True)

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.errors import ManifestInvalid, ObjectLocked, StoreError
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.errors import ManifestInvalid, StoreError
 from etcd_dr.ports.signatures import NO_SIGNATURES
+from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.copies.outcome import CopyDestination
 from etcd_dr.workflows.copies.sync import sync_store
@@ -20,29 +24,30 @@ from etcd_dr.workflows.recovery.registration import register_cluster_id
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.index import update_index
-from fakes.signers import signatures_of
-from scenarios import test_copy_engine
+from fakes.signers import Person, signatures_of
+from scenarios import memory_stores
 from scenarios.copied_cluster import running_cluster
+from scenarios.memory_stores import MemoryStore, forbid_overwrites
 
-signer = test_copy_engine.signer
-make_store = test_copy_engine.make_store
-main = test_copy_engine.main
-offsite = test_copy_engine.offsite
+signer = memory_stores.signer
+make_store = memory_stores.make_store
+main = memory_stores.main
+offsite = memory_stores.offsite
 
 NEW_ID = 0xABCDEF0123456789
 MANIFEST_FIELDS = ["stored_digest", "plain_digest", "stored_size_bytes"]
 
 
 @pytest.fixture
-def unsigned(main, offsite):
+def unsigned(main: MemoryStore, offsite: MemoryStore) -> None:
     main.objects.signatures = offsite.objects.signatures = NO_SIGNATURES
 
 
-def with_copy(main, offsite):
+def with_copy(main: MemoryStore, offsite: MemoryStore) -> Archive:
     return replace(main.archive, copies=(offsite.archive,))
 
 
-def corrupt_manifest(store, snapshot, field):
+def corrupt_manifest(store: MemoryStore, snapshot: Snapshot, field: str) -> None:
     """Change the last digit of a field, so that the manifest can still be parsed."""
     key = store.layout.manifest(snapshot.id)
     manifest = json.loads(store.objects.body(key))
@@ -51,20 +56,9 @@ def corrupt_manifest(store, snapshot, field):
     store.objects.plant(key, json.dumps(manifest).encode())
 
 
-def forbid_overwrites(store, monkeypatch):
-    put = store.objects.put
-
-    def put_once(key, body, *, if_absent):
-        if not if_absent and key in store.objects.keys:
-            raise ObjectLocked("the object is immutable")
-        return put(key, body, if_absent=if_absent)
-
-    monkeypatch.setattr(store.objects, "put", put_once)
-
-
 @pytest.mark.usefixtures("unsigned")
 @pytest.mark.parametrize("field", MANIFEST_FIELDS)
-def test_reads_prefer_the_intact_unsigned_manifest(main, offsite, field):
+def test_reads_prefer_the_intact_unsigned_manifest(main: MemoryStore, offsite: MemoryStore, field: str) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     corrupt_manifest(main, snapshot, field)
@@ -78,7 +72,9 @@ def test_reads_prefer_the_intact_unsigned_manifest(main, offsite, field):
 
 @pytest.mark.parametrize("is_signed", [False, True])
 @pytest.mark.parametrize("field", MANIFEST_FIELDS)
-def test_manifest_that_failed_verification_is_repaired_and_the_failure_does_not_spread(main, offsite, field, is_signed):
+def test_manifest_that_failed_verification_is_repaired_and_the_failure_does_not_spread(
+    main: MemoryStore, offsite: MemoryStore, field: str, is_signed: bool
+) -> None:
     if not is_signed:
         main.objects.signatures = offsite.objects.signatures = NO_SIGNATURES
     snapshot = main.save()
@@ -96,7 +92,9 @@ def test_manifest_that_failed_verification_is_repaired_and_the_failure_does_not_
 
 @pytest.mark.usefixtures("unsigned")
 @pytest.mark.parametrize("field", MANIFEST_FIELDS)
-def test_corrupted_manifest_does_not_replace_the_manifest_of_damaged_data(main, offsite, field):
+def test_corrupted_manifest_does_not_replace_the_manifest_of_damaged_data(
+    main: MemoryStore, offsite: MemoryStore, field: str
+) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     corrupt_manifest(offsite, snapshot, field)
@@ -108,7 +106,7 @@ def test_corrupted_manifest_does_not_replace_the_manifest_of_damaged_data(main, 
     assert main.catalog.all_snapshots[0].manifest == snapshot.manifest
 
 
-def test_untrusted_manifest_is_not_used_for_a_repair(main, offsite):
+def test_untrusted_manifest_is_not_used_for_a_repair(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     corrupt_manifest(offsite, snapshot, "plain_digest")
@@ -122,7 +120,7 @@ def test_untrusted_manifest_is_not_used_for_a_repair(main, offsite):
 
 
 @pytest.mark.usefixtures("unsigned")
-def test_repaired_manifest_supersedes_the_cache_and_the_index(main, offsite):
+def test_repaired_manifest_supersedes_the_cache_and_the_index(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot, *_ = [main.save() for _ in range(25)]
     offsite.copy_from(main)
     corrupt_manifest(main, snapshot, "stored_digest")
@@ -137,7 +135,9 @@ def test_repaired_manifest_supersedes_the_cache_and_the_index(main, offsite):
 
 
 @pytest.mark.usefixtures("unsigned")
-def test_snapshot_without_embedded_results_is_copied_and_gets_lost_results_back(main, offsite):
+def test_snapshot_without_embedded_results_is_copied_and_gets_lost_results_back(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     snapshot = main.save()
     main.archive.write(main.layout.manifest(snapshot.id), snapshot.manifest.replace(proofs_at_commit={}))
     offsite.copy_from(main)
@@ -150,7 +150,7 @@ def test_snapshot_without_embedded_results_is_copied_and_gets_lost_results_back(
     assert offsite.catalog.newest.is_verified
 
 
-def test_unreadable_pin_does_not_replace_a_valid_pin(main, offsite):
+def test_unreadable_pin_does_not_replace_a_valid_pin(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
     main.pin(snapshot)
     offsite.copy_from(main)
@@ -161,7 +161,7 @@ def test_unreadable_pin_does_not_replace_a_valid_pin(main, offsite):
     assert main.catalog.newest.pin.by == "alice"
 
 
-def test_data_that_another_copier_has_just_repaired_is_not_deleted(main, offsite):
+def test_data_that_another_copier_has_just_repaired_is_not_deleted(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     offsite.corrupt(snapshot)
@@ -178,7 +178,9 @@ def test_data_that_another_copier_has_just_repaired_is_not_deleted(main, offsite
     assert not outcome.problems
 
 
-def test_second_copier_can_run_between_any_two_requests_of_the_first(main, make_store, monkeypatch):
+def test_second_copier_can_run_between_any_two_requests_of_the_first(
+    main: MemoryStore, make_store: Callable[[str], MemoryStore], monkeypatch: pytest.MonkeyPatch
+) -> None:
     # A slow request would start parallel reads, which make the order of the requests unpredictable.
     monkeypatch.setattr("etcd_dr.workflows.archive._SLOW_REQUEST_SECONDS", float("inf"))
     snapshot = main.save()
@@ -205,7 +207,9 @@ def test_second_copier_can_run_between_any_two_requests_of_the_first(main, make_
         assert store.contents == main.contents
 
 
-def test_archived_data_is_not_marked_as_damaged_and_does_not_affect_other_snapshots(main, offsite):
+def test_archived_data_is_not_marked_as_damaged_and_does_not_affect_other_snapshots(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     archived, _skipped, newest = [main.save() for _ in range(3)]
     main.pin(archived)
     main.objects.close_folder(main.layout.data(archived.id), StoreError("the object is in the archive tier"))
@@ -218,12 +222,14 @@ def test_archived_data_is_not_marked_as_damaged_and_does_not_affect_other_snapsh
     assert not offsite.catalog.vanished
 
 
-def test_first_copy_of_several_weeks_covers_the_recovery_window_and_leaves_nothing_to_prune(main, offsite):
+def test_first_copy_of_several_weeks_covers_the_recovery_window_and_leaves_nothing_to_prune(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     changes = ChangesSection(enabled=True, keep="7d")
     period = timedelta(days=2).total_seconds()
     base = main.save()
     for number in range(12):
-        main.cluster.clock.advance(period - 60)
+        main.env.clock.advance(period - 60)
         main.save()
         main.record(base, since_seconds=number * period, until_seconds=(number + 1) * period)
 
@@ -237,7 +243,7 @@ def test_first_copy_of_several_weeks_covers_the_recovery_window_and_leaves_nothi
     assert not offsite.catalog.vanished
 
 
-def test_corrupted_marker_is_repaired(main, offsite):
+def test_corrupted_marker_is_repaired(main: MemoryStore, offsite: MemoryStore) -> None:
     main.save()
     offsite.copy_from(main)
     offsite.objects.flip_bit(offsite.layout.marker, offset=0)
@@ -249,7 +255,7 @@ def test_corrupted_marker_is_repaired(main, offsite):
     assert offsite.contents == main.contents
 
 
-def test_corrupted_marker_is_kept_if_the_stores_share_no_snapshot(main, offsite):
+def test_corrupted_marker_is_kept_if_the_stores_share_no_snapshot(main: MemoryStore, offsite: MemoryStore) -> None:
     main.save()
     offsite.save()
     offsite.objects.flip_bit(offsite.layout.marker, offset=0)
@@ -262,8 +268,15 @@ def test_corrupted_marker_is_kept_if_the_stores_share_no_snapshot(main, offsite)
 @pytest.mark.parametrize("unreachable", ["main", "offsite"])
 @pytest.mark.parametrize("is_immutable", [False, True])
 def test_store_that_missed_a_recovery_learns_the_new_cluster_id(
-    main, offsite, signer, tmp_path, monkeypatch, has_signing_key, unreachable, is_immutable
-):
+    main: MemoryStore,
+    offsite: MemoryStore,
+    signer: Person,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    has_signing_key: bool,
+    unreachable: str,
+    is_immutable: bool,
+) -> None:
     main.save()
     offsite.copy_from(main)
     late, reachable = (main, offsite) if unreachable == "main" else (offsite, main)
@@ -281,7 +294,9 @@ def test_store_that_missed_a_recovery_learns_the_new_cluster_id(
     assert read_combined_marker(late.archive).etcd_cluster_ids[-1] == f"{NEW_ID:x}"
 
 
-def test_replaced_main_store_is_refilled_from_an_immutable_copy_after_a_recovery(main, offsite, monkeypatch):
+def test_replaced_main_store_is_refilled_from_an_immutable_copy_after_a_recovery(
+    main: MemoryStore, offsite: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     snapshot = offsite.save()
     forbid_overwrites(offsite, monkeypatch)
     register_cluster_id(offsite.archive, NEW_ID, by="alice")
@@ -295,7 +310,7 @@ def test_replaced_main_store_is_refilled_from_an_immutable_copy_after_a_recovery
     assert read_combined_marker(main.archive).etcd_cluster_ids == (snapshot.summary.cluster_id, f"{NEW_ID:x}")
 
 
-def test_cluster_ids_stay_in_order_if_a_store_lacks_the_first_id(main, offsite):
+def test_cluster_ids_stay_in_order_if_a_store_lacks_the_first_id(main: MemoryStore, offsite: MemoryStore) -> None:
     for store, cluster_ids in ((offsite, (1, 2)), (main, (2, 3))):
         for cluster_id in cluster_ids:
             register_cluster_id(store.archive, cluster_id, by="alice")
@@ -306,7 +321,7 @@ def test_cluster_ids_stay_in_order_if_a_store_lacks_the_first_id(main, offsite):
 
 
 @pytest.mark.parametrize("name", ["cluster.json", "manifest.json"])
-def test_verify_reports_and_repairs_a_corrupted_record(tmp_path, name):
+def test_verify_reports_and_repairs_a_corrupted_record(tmp_path: Path, name: str) -> None:
     with running_cluster(tmp_path) as cluster:
         cluster.save()
         (path,) = (tmp_path / "main").rglob(name)
@@ -317,11 +332,12 @@ def test_verify_reports_and_repairs_a_corrupted_record(tmp_path, name):
         verified = cluster.snapshot("verify", "--identity", cluster.identity_file)
         repaired = cluster.snapshot("verify", "--identity", cluster.identity_file, "--repair")
 
-    assert (verified.status, repaired.status) == (1, 0)
+    assert verified.status == 1
+    assert repaired.status == 0
     assert path.read_bytes() == original
 
 
-def test_error_includes_the_hint_of_each_failed_store(main, offsite):
+def test_error_includes_the_hint_of_each_failed_store(main: MemoryStore, offsite: MemoryStore) -> None:
     main.objects.close_folder("", StoreError("no bucket", next_step="Create the bucket."))
     offsite.objects.close_folder("", StoreError("no key", next_step="Specify the key."))
 

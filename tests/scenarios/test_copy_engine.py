@@ -2,148 +2,45 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from collections.abc import Callable
 from datetime import timedelta
 from itertools import count
+from pathlib import Path
 
 import pytest
 
-from builders.environment import FakeEnvironment
 from builders.recovery import made_plan
 from etcd_dr.adapters.companions import LocalCompanionSource
 from etcd_dr.config.cluster import ChangesSection, CompanionsSection
-from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import ForeignCluster, ObjectLocked, SnapshotDamaged, StoreDenied, StoreUnreachable
 from etcd_dr.ports.signatures import NO_SIGNATURES
-from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.read import list_changes
-from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.companions import CompanionRequest
 from etcd_dr.workflows.copies.chain import copy_removal_history
-from etcd_dr.workflows.copies.changes import copy_changes
 from etcd_dr.workflows.copies.outcome import CopyDestination
 from etcd_dr.workflows.copies.recoveries import copy_recoveries
-from etcd_dr.workflows.copies.repair import repair_changes, repair_snapshot
+from etcd_dr.workflows.copies.repair import repair_changes
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
 from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.markers import read_combined_marker
-from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.commit import record_verifications
-from etcd_dr.workflows.snapshots.removal import list_removal_records, pin_snapshot, unpin_snapshot
-from etcd_dr.workflows.snapshots.retention import apply_retention
-from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
-from etcd_dr.workflows.snapshots.verify import verify_snapshot
+from etcd_dr.workflows.snapshots.removal import list_removal_records, unpin_snapshot
 from fakes.object_store import FakeObjectStore
-from fakes.signers import Person, signatures_of
+from scenarios import memory_stores
+from scenarios.memory_stores import MemoryStore
+
+signer = memory_stores.signer
+make_store = memory_stores.make_store
+main = memory_stores.main
+offsite = memory_stores.offsite
 
 
-class Store:
-    """One store of a fake cluster. Each use of `archive` starts with an empty cache, like a new process."""
-
-    def __init__(self, cluster, name, signatures):
-        self.cluster = cluster
-        self.name = name
-        self.layout = ClusterLayout(prefix=f"{name}-prefix", cluster="prod")
-        self.objects = FakeObjectStore(now=cluster.clock.now, chunk_bytes=200)
-        self.objects.signatures = signatures
-
-    @property
-    def archive(self):
-        return Archive(self.objects, self.layout, self.cluster.context, name=self.name)
-
-    @property
-    def catalog(self):
-        return read_catalog(self.archive)
-
-    @property
-    def ids(self):
-        return [snapshot.id for snapshot in self.catalog.all_snapshots]
-
-    @property
-    def contents(self):
-        return {key.removeprefix(self.layout.root): self.objects.body(key) for key in self.objects.keys}
-
-    @property
-    def segments(self):
-        return list_changes(self.archive)
-
-    def save(self, companions=None):
-        self.cluster.clock.advance(60)
-        request = TakeSnapshotRequest(reason="on-demand", taken_by="test")
-        return take_snapshot(request, dependencies=replace(self._tools(), companions=companions)).snapshot
-
-    def verify(self, snapshot):
-        self.cluster.clock.advance(60)
-        return verify_snapshot(snapshot, up_to=VerificationLevel.INTACT, dependencies=self._tools())
-
-    def pin(self, snapshot):
-        pin_snapshot(self.archive, snapshot.id, Pin(at=self.cluster.clock.now(), by="alice"))
-
-    def prune(self, changes=None, **rules):
-        apply_retention(self.archive, self.catalog, policy=RetentionPolicy(**rules), changes=changes)
-
-    def corrupt(self, snapshot):
-        self.objects.flip_bit(self.layout.data(snapshot.id), offset=200)
-
-    def record(self, base, *, since_seconds, until_seconds):
-        """Store a segment that states that no writes occurred in a period after the snapshot."""
-        revision = base.summary.revision
-        batch = RecordedBatch(
-            first=revision + 1,
-            last=revision,
-            since=base.taken_at + timedelta(seconds=since_seconds),
-            until=base.taken_at + timedelta(seconds=until_seconds),
-            changes=0,
-            payload=b"",
-            cluster_id=base.summary.cluster_id,
-        )
-        return store_segment(self.archive, base.id, batch, encoder=self.cluster.encoder, previous=None)[0]
-
-    def copy_from(self, *sources, policy=None, requires_trust=False, may_claim=True, **options):
-        self.cluster.clock.advance(60)
-        destination = CopyDestination(self.archive, policy or RetentionPolicy(), None, requires_trust, may_claim)
-        return copy_snapshots([source.archive for source in sources], destination, **options)
-
-    def copy_changes_from(self, source, changes=None):
-        return copy_changes([source.archive], CopyDestination(self.archive, changes=changes))
-
-    def repair_from(self, source, snapshot):
-        self.cluster.clock.advance(60)
-        return repair_snapshot([source.archive], self.archive, snapshot.id)
-
-    def _tools(self):
-        return replace(self.cluster.ports, store=self.objects, layout=self.layout)
-
-
-@pytest.fixture
-def signer(tmp_path):
-    return Person(tmp_path, "operator")
-
-
-@pytest.fixture
-def make_store(tmp_path, signer):
-    cluster = FakeEnvironment(tmp_path, keys=20)
-    return lambda name: Store(cluster, name, signatures_of(tmp_path, signing=signer, trusting=[signer]))
-
-
-@pytest.fixture
-def main(make_store):
-    return make_store("main")
-
-
-@pytest.fixture
-def offsite(make_store):
-    return make_store("offsite")
-
-
-def test_copy_is_identical_and_needs_no_keys(main, offsite):
+def test_copy_is_identical_and_needs_no_keys(main: MemoryStore, offsite: MemoryStore) -> None:
     main.pin(main.save())
     main.save()
     main.objects.signatures = offsite.objects.signatures = NO_SIGNATURES
@@ -155,7 +52,9 @@ def test_copy_is_identical_and_needs_no_keys(main, offsite):
     assert not outcome.problems
 
 
-def test_stores_that_are_up_to_date_are_not_written_to_and_no_data_is_read(main, offsite):
+def test_stores_that_are_up_to_date_are_not_written_to_and_no_data_is_read(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     main.pin(main.save())
     main.save()
     offsite.copy_from(main)
@@ -168,12 +67,13 @@ def test_stores_that_are_up_to_date_are_not_written_to_and_no_data_is_read(main,
     assert {operation for operation, _ in main.objects.calls + offsite.objects.calls} <= {"get", "list"}
 
 
-def test_dry_run_writes_nothing(main, offsite):
+def test_dry_run_writes_nothing(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
 
     outcome = offsite.copy_from(main, dry_run=True)
 
-    assert (outcome.copied, outcome.size_bytes) == ([str(snapshot.id)], snapshot.stored_bytes)
+    assert outcome.copied == [str(snapshot.id)]
+    assert outcome.size_bytes == snapshot.stored_bytes
     assert not offsite.contents
 
 
@@ -181,7 +81,7 @@ class Killed(BaseException):
     pass
 
 
-def kill_after(objects, requests, monkeypatch):
+def kill_after(objects: FakeObjectStore, requests: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make every request after the first `requests` fail, so that the copy cannot clean up either."""
     numbers = count()
 
@@ -189,10 +89,12 @@ def kill_after(objects, requests, monkeypatch):
         if next(numbers) >= requests:
             raise Killed
 
-    monkeypatch.setattr(objects, "_meet_faults", check)
+    monkeypatch.setattr(objects, "_raise_injected_fault", check)
 
 
-def test_kill_at_any_request_leaves_no_partial_snapshot_and_the_next_run_completes(main, make_store):
+def test_kill_at_any_request_leaves_no_partial_snapshot_and_the_next_run_completes(
+    main: MemoryStore, make_store: Callable[[str], MemoryStore]
+) -> None:
     pinned = main.save()
     main.pin(pinned)
     main.save()
@@ -215,7 +117,7 @@ def test_kill_at_any_request_leaves_no_partial_snapshot_and_the_next_run_complet
     assert requests > 50
 
 
-def test_resumed_copy_does_not_upload_complete_data_again(main, offsite):
+def test_resumed_copy_does_not_upload_complete_data_again(main: MemoryStore, offsite: MemoryStore) -> None:
     main.save()
     offsite.objects.fail_key("manifest.json", StoreUnreachable("connection reset"))
     with pytest.raises(StoreUnreachable):
@@ -223,10 +125,13 @@ def test_resumed_copy_does_not_upload_complete_data_again(main, offsite):
 
     outcome = offsite.copy_from(main)
 
-    assert (len(outcome.copied), outcome.size_bytes) == (1, 0)
+    assert len(outcome.copied) == 1
+    assert outcome.size_bytes == 0
 
 
-def test_snapshot_that_fails_the_read_back_is_not_committed(main, offsite, monkeypatch):
+def test_snapshot_that_fails_the_read_back_is_not_committed(
+    main: MemoryStore, offsite: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     snapshot = main.save()
     commit = offsite.objects._place_upload
 
@@ -245,7 +150,7 @@ def test_snapshot_that_fails_the_read_back_is_not_committed(main, offsite, monke
     assert offsite.contents == main.contents
 
 
-def test_damaged_data_is_not_copied_and_is_marked_in_the_source(main, offsite):
+def test_damaged_data_is_not_copied_and_is_marked_in_the_source(main: MemoryStore, offsite: MemoryStore) -> None:
     good = main.save()
     damaged = main.save()
     main.corrupt(damaged)
@@ -258,25 +163,44 @@ def test_damaged_data_is_not_copied_and_is_marked_in_the_source(main, offsite):
     assert main.catalog.newest.is_damaged
 
 
-@pytest.mark.parametrize("fault", ["corrupt", "broken connection", "unreachable"])
-def test_another_source_is_used_if_the_first_fails(main, offsite, make_store, fault):
-    snapshot = main.save()
-    offsite.copy_from(main)
-    if fault == "corrupt":
-        main.corrupt(snapshot)
-    elif fault == "broken connection":
-        main.objects.faults.read_breaks_after_bytes = 200
-    else:
-        main.objects.faults.is_gone = True
-    third = make_store("third")
-
+def assert_third_store_gets_a_complete_copy(main: MemoryStore, offsite: MemoryStore, third: MemoryStore) -> None:
     outcome = third.copy_from(main, offsite)
 
     assert third.contents == offsite.contents
     assert not outcome.problems
 
 
-def test_deletions_do_not_propagate_in_either_direction(main, offsite):
+def test_another_source_is_used_if_the_first_has_corrupted_data(
+    main: MemoryStore, offsite: MemoryStore, make_store: Callable[[str], MemoryStore]
+) -> None:
+    snapshot = main.save()
+    offsite.copy_from(main)
+    main.corrupt(snapshot)
+
+    assert_third_store_gets_a_complete_copy(main, offsite, make_store("third"))
+
+
+def test_another_source_is_used_if_the_connection_to_the_first_breaks(
+    main: MemoryStore, offsite: MemoryStore, make_store: Callable[[str], MemoryStore]
+) -> None:
+    main.save()
+    offsite.copy_from(main)
+    main.objects.faults.read_breaks_after_bytes = 200
+
+    assert_third_store_gets_a_complete_copy(main, offsite, make_store("third"))
+
+
+def test_another_source_is_used_if_the_first_is_unreachable(
+    main: MemoryStore, offsite: MemoryStore, make_store: Callable[[str], MemoryStore]
+) -> None:
+    main.save()
+    offsite.copy_from(main)
+    main.objects.faults.is_gone = True
+
+    assert_third_store_gets_a_complete_copy(main, offsite, make_store("third"))
+
+
+def test_deletions_do_not_propagate_in_either_direction(main: MemoryStore, offsite: MemoryStore) -> None:
     old = main.save()
     new = main.save()
     offsite.copy_from(main)
@@ -286,11 +210,12 @@ def test_deletions_do_not_propagate_in_either_direction(main, offsite):
     offsite.copy_from(main)
 
     assert outcome.expired == [str(old.id)]
-    assert (main.ids, offsite.ids) == ([new.id], [old.id, new.id])
+    assert main.ids == [new.id]
+    assert offsite.ids == [old.id, new.id]
     assert not list_removal_records(offsite.archive)
 
 
-def test_deleted_snapshot_is_copied_again_on_request(main, offsite):
+def test_deleted_snapshot_is_copied_again_on_request(main: MemoryStore, offsite: MemoryStore) -> None:
     old = main.save()
     main.save()
     offsite.copy_from(main)
@@ -301,7 +226,9 @@ def test_deleted_snapshot_is_copied_again_on_request(main, offsite):
     assert main.contents == offsite.contents
 
 
-def test_snapshots_that_retention_would_delete_are_skipped_and_not_reported_as_vanished(main, offsite):
+def test_snapshots_that_retention_would_delete_are_skipped_and_not_reported_as_vanished(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     snapshots = [main.save() for _ in range(5)]
     main.pin(snapshots[1])
 
@@ -312,7 +239,9 @@ def test_snapshots_that_retention_would_delete_are_skipped_and_not_reported_as_v
     assert not offsite.catalog.vanished
 
 
-def test_older_snapshot_takes_the_place_of_one_that_turns_out_to_be_damaged(main, offsite):
+def test_older_snapshot_takes_the_place_of_one_that_turns_out_to_be_damaged(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     good = main.save()
     main.corrupt(main.save())
 
@@ -322,7 +251,9 @@ def test_older_snapshot_takes_the_place_of_one_that_turns_out_to_be_damaged(main
     assert offsite.ids == [good.id]
 
 
-def test_snapshot_pruned_before_it_was_copied_is_not_reported_as_vanished(main, offsite):
+def test_snapshot_pruned_before_it_was_copied_is_not_reported_as_vanished(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     for _ in range(3):
         main.save()
     main.prune(keep_last=1)
@@ -334,7 +265,7 @@ def test_snapshot_pruned_before_it_was_copied_is_not_reported_as_vanished(main, 
     assert offsite.contents == main.contents
 
 
-def test_removal_record_of_another_store_does_not_hide_a_loss(main, offsite):
+def test_removal_record_of_another_store_does_not_hide_a_loss(main: MemoryStore, offsite: MemoryStore) -> None:
     lost = main.save()
     offsite.copy_from(main)
     offsite.objects.lose(offsite.layout.manifest(lost.id))
@@ -347,16 +278,19 @@ def test_removal_record_of_another_store_does_not_hide_a_loss(main, offsite):
     assert offsite.catalog.lost_ids == {str(lost.id)}
 
 
-def test_backlog_can_be_interrupted_after_the_newest_snapshot(main, offsite):
+def test_backlog_can_be_interrupted_after_the_newest_snapshot(main: MemoryStore, offsite: MemoryStore) -> None:
     old = main.save()
     new = main.save()
 
     outcome = offsite.copy_from(main, should_stop=lambda: True)
 
-    assert (outcome.copied, outcome.pending) == ([str(new.id)], [str(old.id)])
+    assert outcome.copied == [str(new.id)]
+    assert outcome.pending == [str(old.id)]
 
 
-def test_snapshot_pruned_while_it_waits_in_a_backlog_is_not_reported_as_vanished(main, offsite):
+def test_snapshot_pruned_while_it_waits_in_a_backlog_is_not_reported_as_vanished(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     main.save()
     main.save()
     destination = CopyDestination(offsite.archive)
@@ -368,7 +302,7 @@ def test_snapshot_pruned_while_it_waits_in_a_backlog_is_not_reported_as_vanished
     assert offsite.contents == main.contents
 
 
-def test_only_trusted_snapshots_are_copied_back(main, offsite):
+def test_only_trusted_snapshots_are_copied_back(main: MemoryStore, offsite: MemoryStore) -> None:
     first = main.save()
     offsite.copy_from(main)
     during_outage = offsite.save()
@@ -381,7 +315,7 @@ def test_only_trusted_snapshots_are_copied_back(main, offsite):
     assert main.ids == [first.id, during_outage.id]
 
 
-def test_pin_in_any_store_is_copied(main, offsite):
+def test_pin_in_any_store_is_copied(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     offsite.pin(snapshot)
@@ -391,7 +325,7 @@ def test_pin_in_any_store_is_copied(main, offsite):
     assert main.catalog.newest.pin.by == "alice"
 
 
-def test_pin_that_is_removed_during_the_copy_does_not_survive(main, offsite):
+def test_pin_that_is_removed_during_the_copy_does_not_survive(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
     main.pin(snapshot)
     offsite.objects.faults.on_chunk = lambda *_: unpin_snapshot(main.archive, snapshot.id)
@@ -401,7 +335,7 @@ def test_pin_that_is_removed_during_the_copy_does_not_survive(main, offsite):
     assert not offsite.catalog.newest.is_pinned
 
 
-def test_damage_in_one_store_does_not_mark_the_other(main, offsite):
+def test_damage_in_one_store_does_not_mark_the_other(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     main.corrupt(snapshot)
@@ -413,7 +347,9 @@ def test_damage_in_one_store_does_not_mark_the_other(main, offsite):
 
 
 @pytest.mark.parametrize(("finding", "is_damaged"), [("drill.hash: differs", True), ("drill.stored: missing", False)])
-def test_failed_drill_is_copied_only_if_it_describes_the_content(main, offsite, finding, is_damaged):
+def test_failed_drill_is_copied_only_if_it_describes_the_content(
+    main: MemoryStore, offsite: MemoryStore, finding: str, is_damaged: bool
+) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     failure = snapshot.verifications[0].replace(
@@ -427,7 +363,7 @@ def test_failed_drill_is_copied_only_if_it_describes_the_content(main, offsite, 
 
 
 @pytest.mark.parametrize("name", ["/data", "/manifest.json", "/proofs/stored-", "/proofs/intact-"])
-def test_copy_restores_a_missing_object(main, offsite, name):
+def test_copy_restores_a_missing_object(main: MemoryStore, offsite: MemoryStore, name: str) -> None:
     main.save()
     offsite.copy_from(main)
     (key,) = (key for key in offsite.objects.keys if name in key)
@@ -442,7 +378,7 @@ def test_copy_restores_a_missing_object(main, offsite, name):
     ("name", "near"),
     [("/data", b""), ("/manifest.json", b"{"), ("/manifest.json", b"on-demand"), ("/proofs/intact-", b"{")],
 )
-def test_repair_replaces_a_corrupted_object(main, offsite, name, near):
+def test_repair_replaces_a_corrupted_object(main: MemoryStore, offsite: MemoryStore, name: str, near: bytes) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     (key,) = (key for key in offsite.objects.keys if name in key)
@@ -454,7 +390,7 @@ def test_repair_replaces_a_corrupted_object(main, offsite, name, near):
     assert offsite.contents == main.contents
 
 
-def test_repaired_snapshot_counts_as_verified_again(main, offsite):
+def test_repaired_snapshot_counts_as_verified_again(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     main.corrupt(snapshot)
@@ -466,7 +402,7 @@ def test_repaired_snapshot_counts_as_verified_again(main, offsite):
     assert not main.verify(snapshot).is_damaged
 
 
-def test_damaged_data_is_kept_if_the_other_copy_is_damaged_too(main, offsite):
+def test_damaged_data_is_kept_if_the_other_copy_is_damaged_too(main: MemoryStore, offsite: MemoryStore) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     main.corrupt(snapshot)
@@ -478,7 +414,9 @@ def test_damaged_data_is_kept_if_the_other_copy_is_damaged_too(main, offsite):
     assert not main.objects.deleted
 
 
-def test_locked_damage_stays_visible_after_the_other_store_passes_verification(main, offsite):
+def test_locked_damage_stays_visible_after_the_other_store_passes_verification(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     snapshot = main.save()
     offsite.copy_from(main)
     offsite.corrupt(snapshot)
@@ -492,7 +430,7 @@ def test_locked_damage_stays_visible_after_the_other_store_passes_verification(m
     assert offsite.catalog.newest.is_damaged
 
 
-def test_append_only_store_with_damage_still_receives_new_snapshots(main, offsite):
+def test_append_only_store_with_damage_still_receives_new_snapshots(main: MemoryStore, offsite: MemoryStore) -> None:
     old = main.save()
     offsite.copy_from(main)
     offsite.objects.truncate(offsite.layout.data(old.id), size_bytes=10)
@@ -501,10 +439,11 @@ def test_append_only_store_with_damage_still_receives_new_snapshots(main, offsit
 
     outcome = offsite.copy_from(main)
 
-    assert (outcome.copied, len(outcome.problems)) == ([str(new.id)], 1)
+    assert outcome.copied == [str(new.id)]
+    assert len(outcome.problems) == 1
 
 
-def test_store_of_another_cluster_is_rejected(main, offsite):
+def test_store_of_another_cluster_is_rejected(main: MemoryStore, offsite: MemoryStore) -> None:
     main.save()
     claim_prefix(offsite.archive, etcd_cluster_id=0xBAD, claimed_by="staging")
 
@@ -514,7 +453,7 @@ def test_store_of_another_cluster_is_rejected(main, offsite):
     assert list(offsite.contents) == ["cluster.json"]
 
 
-def test_copy_does_not_claim_an_empty_main_store(main, offsite):
+def test_copy_does_not_claim_an_empty_main_store(main: MemoryStore, offsite: MemoryStore) -> None:
     offsite.save()
 
     main.copy_from(offsite, may_claim=False)
@@ -522,7 +461,7 @@ def test_copy_does_not_claim_an_empty_main_store(main, offsite):
     assert not main.contents
 
 
-def test_new_cluster_id_is_copied(main, offsite):
+def test_new_cluster_id_is_copied(main: MemoryStore, offsite: MemoryStore) -> None:
     main.save()
     offsite.copy_from(main)
     claim_prefix(offsite.archive, etcd_cluster_id=0xABC, claimed_by="recovery", accept_new_cluster_id=True)
@@ -533,7 +472,7 @@ def test_new_cluster_id_is_copied(main, offsite):
     assert read_marker(main.archive).etcd_cluster_ids[-1] == "abc"
 
 
-def test_merged_segment_replaces_the_small_segments_in_the_copy(main, offsite):
+def test_merged_segment_replaces_the_small_segments_in_the_copy(main: MemoryStore, offsite: MemoryStore) -> None:
     base = main.save()
     offsite.copy_from(main)
     small = [main.record(base, since_seconds=start, until_seconds=start + 10) for start in (0, 10)]
@@ -547,7 +486,7 @@ def test_merged_segment_replaces_the_small_segments_in_the_copy(main, offsite):
     assert offsite.copy_changes_from(main).segments == 0
 
 
-def test_small_segment_is_copied_if_the_merged_segment_is_damaged(main, offsite):
+def test_small_segment_is_copied_if_the_merged_segment_is_damaged(main: MemoryStore, offsite: MemoryStore) -> None:
     base = main.save()
     small = main.record(base, since_seconds=0, until_seconds=10)
     merged = main.record(base, since_seconds=0, until_seconds=30)
@@ -559,22 +498,23 @@ def test_small_segment_is_copied_if_the_merged_segment_is_damaged(main, offsite)
     assert len(outcome.problems) == 1
 
 
-def test_expired_segments_are_not_copied_again(main, offsite):
+def test_expired_segments_are_not_copied_again(main: MemoryStore, offsite: MemoryStore) -> None:
     changes = ChangesSection(enabled=True, keep=timedelta(days=1))
     main.record(main.save(), since_seconds=0, until_seconds=10)
     offsite.copy_from(main)
     assert offsite.copy_changes_from(main, changes).segments == 1
-    main.cluster.clock.advance(3 * 86400)
+    main.env.clock.advance(3 * 86400)
     main.save()
     offsite.copy_from(main)
     offsite.prune(changes, keep_last=1)
 
     offsite.copy_changes_from(main, changes)
 
-    assert (len(main.segments), offsite.segments) == (1, [])
+    assert len(main.segments) == 1
+    assert offsite.segments == []
 
 
-def test_corrupted_segment_is_repaired(main, offsite):
+def test_corrupted_segment_is_repaired(main: MemoryStore, offsite: MemoryStore) -> None:
     segment = main.record(main.save(), since_seconds=0, until_seconds=10)
     offsite.copy_from(main)
     offsite.copy_changes_from(main)
@@ -587,7 +527,9 @@ def test_corrupted_segment_is_repaired(main, offsite):
 
 
 @pytest.mark.parametrize("missing_bytes", [1, 500])
-def test_truncated_segment_is_replaced_and_not_copied_back(main, offsite, missing_bytes):
+def test_truncated_segment_is_replaced_and_not_copied_back(
+    main: MemoryStore, offsite: MemoryStore, missing_bytes: int
+) -> None:
     segment = main.record(main.save(), since_seconds=0, until_seconds=10)
     offsite.copy_from(main)
     offsite.copy_changes_from(main)
@@ -601,12 +543,14 @@ def test_truncated_segment_is_replaced_and_not_copied_back(main, offsite, missin
 
 
 @pytest.fixture
-def companions(tmp_path):
+def companions(tmp_path: Path) -> CompanionRequest:
     (tmp_path / "ca.key").write_text("private key")
     return CompanionRequest([LocalCompanionSource([str(tmp_path / "ca.key")])], CompanionsSection())
 
 
-def test_companion_files_are_copied_and_repaired(main, offsite, companions):
+def test_companion_files_are_copied_and_repaired(
+    main: MemoryStore, offsite: MemoryStore, companions: CompanionRequest
+) -> None:
     snapshot = main.save(companions)
     offsite.copy_from(main)
     offsite.objects.flip_bit(offsite.layout.companions(snapshot.id), offset=-1)
@@ -616,7 +560,9 @@ def test_companion_files_are_copied_and_repaired(main, offsite, companions):
     assert offsite.contents == main.contents
 
 
-def test_database_is_copied_without_its_damaged_companion_files(main, offsite, companions):
+def test_database_is_copied_without_its_damaged_companion_files(
+    main: MemoryStore, offsite: MemoryStore, companions: CompanionRequest
+) -> None:
     snapshot = main.save(companions)
     main.objects.flip_bit(main.layout.companions(snapshot.id), offset=-1)
 
@@ -626,7 +572,9 @@ def test_database_is_copied_without_its_damaged_companion_files(main, offsite, c
     assert main.contents.keys() - offsite.contents.keys() == {problem.item for problem in outcome.problems} != set()
 
 
-def test_write_once_store_receives_snapshots_without_problems(main, offsite, monkeypatch):
+def test_write_once_store_receives_snapshots_without_problems(
+    main: MemoryStore, offsite: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     main.save()
     offsite.copy_from(main)
     main.save()
@@ -642,13 +590,14 @@ def test_write_once_store_receives_snapshots_without_problems(main, offsite, mon
 
     outcome = offsite.copy_from(main)
 
-    assert (offsite.ids, outcome.problems) == (main.ids, [])
+    assert offsite.ids == main.ids
+    assert outcome.problems == []
     assert read_combined_marker(offsite.archive) == read_marker(main.archive)
 
 
-def write_recovery(store, *kinds, is_locked=False):
+def write_recovery(store: MemoryStore, *kinds: EntryKind, is_locked: bool = False) -> None:
     plan = made_plan()
-    now = store.cluster.clock.now()
+    now = store.env.clock.now()
     journal = StoreJournal(store.archive)
     journal.create(plan)
     for number, kind in enumerate(kinds, start=1):
@@ -657,15 +606,18 @@ def write_recovery(store, *kinds, is_locked=False):
         acquire_lock(store.archive, RecoveryLock(recovery_id=plan.recovery_id, by="alice", place="/state", since=now))
 
 
-def test_finished_recovery_is_copied(main, offsite):
+def test_finished_recovery_is_copied(main: MemoryStore, offsite: MemoryStore) -> None:
     write_recovery(main, EntryKind.BEGUN, EntryKind.FINISHED)
 
     outcome = copy_recoveries([main.archive], CopyDestination(offsite.archive))
 
-    assert (offsite.contents, outcome.records) == (main.contents, 3)
+    assert offsite.contents == main.contents
+    assert outcome.records == 3
 
 
-def test_store_that_missed_the_end_of_a_recovery_is_completed_and_unlocked(main, offsite):
+def test_store_that_missed_the_end_of_a_recovery_is_completed_and_unlocked(
+    main: MemoryStore, offsite: MemoryStore
+) -> None:
     write_recovery(main, EntryKind.BEGUN, is_locked=True)
     write_recovery(offsite, EntryKind.BEGUN, EntryKind.FINISHED)
 
@@ -674,15 +626,22 @@ def test_store_that_missed_the_end_of_a_recovery_is_completed_and_unlocked(main,
     assert main.contents == offsite.contents
 
 
-@pytest.mark.parametrize("case", ["unfinished", "diverged", "unsigned"])
-def test_running_recovery_keeps_its_journal_and_lock(main, offsite, case):
+@pytest.mark.parametrize(
+    ("copied_entries", "is_signed"),
+    [
+        pytest.param([EntryKind.BEGUN, EntryKind.INTENT, EntryKind.DONE], True, id="unfinished"),
+        pytest.param([EntryKind.BEGUN, EntryKind.RESUMED, EntryKind.FINISHED], True, id="diverged"),
+        pytest.param([EntryKind.BEGUN, EntryKind.INTENT, EntryKind.FINISHED], False, id="unsigned"),
+    ],
+)
+def test_running_recovery_keeps_its_journal_and_lock(
+    main: MemoryStore, offsite: MemoryStore, copied_entries: list[EntryKind], is_signed: bool
+) -> None:
     write_recovery(main, EntryKind.BEGUN, EntryKind.INTENT, is_locked=True)
-    second = EntryKind.RESUMED if case == "diverged" else EntryKind.INTENT
-    last = EntryKind.DONE if case == "unfinished" else EntryKind.FINISHED
     with pytest.MonkeyPatch.context() as patch:
-        if case == "unsigned":
+        if not is_signed:
             patch.setattr(offsite.objects, "signatures", NO_SIGNATURES)
-        write_recovery(offsite, EntryKind.BEGUN, second, last)
+        write_recovery(offsite, *copied_entries)
     expected = main.contents
 
     copy_recoveries([offsite.archive], CopyDestination(main.archive, requires_trust=True))

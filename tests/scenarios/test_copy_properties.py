@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from itertools import count
+from pathlib import Path
 from random import Random
 from unittest.mock import patch
 
@@ -15,16 +17,16 @@ from builders.environment import FakeEnvironment
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.errors import SnapshotDamaged, StoreUnreachable
-from etcd_dr.ports.signatures import NO_SIGNATURES
-from etcd_dr.workflows.archive import RecordCache
+from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
+from etcd_dr.workflows.archive import Archive, RecordCache
 from etcd_dr.workflows.changes.read import read_change_log, read_stored_segment
 from etcd_dr.workflows.changes.store import RecordedBatch, RecordingWriter
-from etcd_dr.workflows.copies.outcome import CopyDestination
+from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.repair import repair_changes, repair_snapshot
 from etcd_dr.workflows.copies.sync import sync_store
 from etcd_dr.workflows.snapshots.retention import apply_retention
 from fakes.signers import Person, signatures_of
-from scenarios.test_copy_engine import Store
+from scenarios.memory_stores import MemoryStore
 
 CHANGES = ChangesSection(enabled=True, keep="1d")
 POLICIES = [
@@ -35,11 +37,11 @@ POLICIES = [
 ]
 
 
-class SimulatedStore(Store):
+class SimulatedStore(MemoryStore):
     """A store with a retention policy and the expected state. The copier keeps its cache, as the operator does."""
 
-    def __init__(self, cluster, name, signatures, policy):
-        super().__init__(cluster, name, signatures)
+    def __init__(self, env: FakeEnvironment, name: str, signatures: Signatures, policy: RetentionPolicy) -> None:
+        super().__init__(env, name, signatures)
         self.policy = policy
         self.cache = RecordCache()
         self.pruned_ids = set()
@@ -47,11 +49,11 @@ class SimulatedStore(Store):
         self.corrupted_paths = set()
 
     @property
-    def cached_archive(self):
+    def cached_archive(self) -> Archive:
         return replace(self.archive, cache=self.cache)
 
     @contextmanager
-    def outage(self, *, after_requests):
+    def outage(self, *, after_requests: int) -> Iterator[None]:
         requests = count()
         begin = self.objects._begin
 
@@ -65,22 +67,22 @@ class SimulatedStore(Store):
 
 
 class Simulation:
-    def __init__(self, directory, seed):
+    def __init__(self, directory: Path, seed: int) -> None:
         self.random = Random(seed)
-        self.cluster = FakeEnvironment(directory, keys=5)
+        self.env = FakeEnvironment(directory, keys=5)
         signer = Person(directory, "operator")
         self.stores = []
         for name in ["main", "offsite", "vault"][: self.random.choice([2, 3])]:
             signatures = signatures_of(directory, signing=signer, trusting=[signer]) if seed % 2 else NO_SIGNATURES
-            self.stores.append(SimulatedStore(self.cluster, name, signatures, self.random.choice(POLICIES)))
+            self.stores.append(SimulatedStore(self.env, name, signatures, self.random.choice(POLICIES)))
         self.main = self.stores[0]
         self.original_bodies = {}
         base = self.main.save()
-        self.writer = RecordingWriter(self.cluster.scratch, base_snapshot_id=base.id)
+        self.writer = RecordingWriter(self.env.scratch, base_snapshot_id=base.id)
         self.cluster_id = base.summary.cluster_id
         self.recorded_until = base.taken_at
 
-    def step(self):
+    def step(self) -> None:
         weights = {
             self.save: 3,
             self.fail_over: 1,
@@ -96,87 +98,87 @@ class Simulation:
         (action,) = self.random.choices(list(weights), list(weights.values()))
         action(self.random.choice(self.stores))
 
-    def save(self, _store):
+    def save(self, _store: SimulatedStore) -> None:
         self.fail_over(self.main)
 
-    def fail_over(self, store):
-        self.cluster.share(self.cluster.database)
+    def fail_over(self, store: SimulatedStore) -> None:
+        self.env.share(self.env.database)
         store.save()
 
-    def record(self, _store):
-        database = self.cluster.database
+    def record(self, _store: SimulatedStore) -> None:
+        database = self.env.database
         for _ in range(self.random.randint(1, 4)):
-            self.cluster.clock.advance(100)
+            self.env.clock.advance(100)
             database.put(b"/counter", b"value")
-            now = self.cluster.clock.now()
+            now = self.env.clock.now()
             revision = database.revision
             self.writer.add(RecordedBatch(revision, revision, self.recorded_until, now, 1, b"put", self.cluster_id))
             self.recorded_until = now
-            while self.writer.store_next(self.main.archive, self.cluster.encoder):
+            while self.writer.store_next(self.main.archive, self.env.encoder):
                 pass
 
-    def wait(self, store):
-        self.cluster.clock.advance(timedelta(hours=self.random.choice([5, 30, 170])).total_seconds())
+    def wait(self, store: SimulatedStore) -> None:
+        self.env.clock.advance(timedelta(hours=self.random.choice([5, 30, 170])).total_seconds())
         self.record(store)
 
-    def copy(self, store):
-        self.cluster.clock.advance(1)
+    def copy(self, store: SimulatedStore) -> CopyOutcome:
+        self.env.clock.advance(1)
         is_main = store is self.main
         destination = CopyDestination(store.cached_archive, store.policy, CHANGES, is_main, may_claim=not is_main)
         return sync_store(self.sources_for(store), destination)
 
-    def copy_during_outage(self, store):
+    def copy_during_outage(self, store: SimulatedStore) -> None:
         with self.random.choice(self.stores).outage(after_requests=self.random.randrange(60)):
             self.copy(store)
 
-    def prune(self, store):
+    def prune(self, store: SimulatedStore) -> None:
         with suppress(SnapshotDamaged):
             outcome = apply_retention(store.archive, store.catalog, policy=store.policy, changes=CHANGES)
             store.pruned_ids |= {decision.id for decision in outcome.removed}
 
-    def pin(self, store):
+    def pin(self, store: SimulatedStore) -> None:
         if snapshots := store.catalog.snapshots:
             snapshot = self.random.choice(snapshots)
             store.pin(snapshot)
             store.pinned_ids.add(snapshot.id)
 
-    def corrupt(self, store):
+    def corrupt(self, store: SimulatedStore) -> None:
         """Corrupt an object that a store without a retention policy can replace."""
-        keepers = [other for other in self.stores if other is not store and other.policy.is_empty]
-        paths = set(self.immutable_objects(store)) & set().union(*map(self.committed_paths, keepers))
+        complete_stores = [other for other in self.stores if other is not store and other.policy.is_empty]
+        paths = set(self.immutable_objects(store)) & set().union(*map(self.committed_paths, complete_stores))
         paths -= set().union(*(other.corrupted_paths for other in self.stores))
         if paths:
             path = self.random.choice(sorted(paths))
             store.objects.flip_bit(store.layout.root + path, offset=0 if path.endswith(".json") else -1)
             store.corrupted_paths.add(path)
 
-    def repair(self, store):
-        self.cluster.clock.advance(1)
+    def repair(self, store: SimulatedStore) -> None:
+        self.env.clock.advance(1)
         for snapshot_id in sorted({snapshot_id for other in self.stores for snapshot_id in other.ids}):
             if any(path.startswith(f"snapshots/{snapshot_id}/") for path in store.corrupted_paths):
                 repair_snapshot(self.sources_for(store), store.cached_archive, snapshot_id)
         repair_changes(self.sources_for(store), store.cached_archive, store.segments)
 
-    def run_round(self):
+    def run_round(self) -> None:
         for action in (self.repair, self.copy, self.prune):
             for store in self.stores:
                 action(store)
 
-    def sources_for(self, store):
+    def sources_for(self, store: SimulatedStore) -> list[Archive]:
         return [other.cached_archive for other in self.stores if other is not store]
 
-    def immutable_objects(self, store):
+    def immutable_objects(self, store: SimulatedStore) -> dict[str, bytes]:
         return {
             path: body
             for path, body in store.contents.items()
             if path.startswith("changes/") or path.endswith(("/data", "/manifest.json"))
         }
 
-    def committed_paths(self, store):
+    def committed_paths(self, store: SimulatedStore) -> set[str]:
         paths = self.immutable_objects(store)
         return {path for path in paths if path.replace("/data", "/manifest.json") in paths}
 
-    def assert_safe(self):
+    def assert_safe(self) -> None:
         for store in self.stores:
             objects = self.immutable_objects(store)
             changed = {path for path, body in objects.items() if self.original_bodies.setdefault(path, body) != body}
@@ -189,7 +191,7 @@ class Simulation:
             assert visible.isdisjoint(map(str, store.pruned_ids))
 
 
-def newest_restorable_revision(store):
+def newest_restorable_revision(store: SimulatedStore) -> int:
     catalog = store.catalog
     point = read_change_log(store.archive).latest(catalog.snapshots)
     if point is None:
@@ -200,7 +202,7 @@ def newest_restorable_revision(store):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_stores_stay_safe_and_converge(tmp_path, seed, monkeypatch):
+def test_stores_stay_safe_and_converge(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     # A slow request would start parallel reads, which make the order of the requests unpredictable.
     monkeypatch.setattr("etcd_dr.workflows.archive._SLOW_REQUEST_SECONDS", float("inf"))
     simulation = Simulation(tmp_path, seed)
@@ -224,4 +226,4 @@ def test_stores_stay_safe_and_converge(tmp_path, seed, monkeypatch):
         assert not catalog.unreadable
         assert all(snapshot.is_verified for snapshot in catalog.all_snapshots)
         assert all(snapshot.is_pinned == (snapshot.id in pinned_ids) for snapshot in catalog.all_snapshots)
-        assert newest_restorable_revision(store) == simulation.cluster.database.revision
+        assert newest_restorable_revision(store) == simulation.env.database.revision

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from pathlib import Path
+
 import pytest
 
 from etcd_dr.cli.snapshots import prune
@@ -11,28 +14,31 @@ from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.errors import StoreUnreachable
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
 from etcd_dr.workflows.snapshots.retention import apply_retention
-from scenarios import test_copy_engine
+from fakes.object_store import FakeObjectStore
+from scenarios import memory_stores
 from scenarios.copied_cluster import running_cluster
+from scenarios.memory_stores import MemoryStore
 from scenarios.operator_with_copies import OperatorWithCopies
 
-signer = test_copy_engine.signer
-make_store = test_copy_engine.make_store
-main = test_copy_engine.main
-offsite = test_copy_engine.offsite
+signer = memory_stores.signer
+make_store = memory_stores.make_store
+main = memory_stores.main
+offsite = memory_stores.offsite
 
 
-@pytest.mark.parametrize("operation", ["put", "delete"])
-def test_pin_that_succeeds_while_the_deletion_starts_protects_the_snapshot(main, monkeypatch, operation):
+@pytest.mark.parametrize("method", [FakeObjectStore.put, FakeObjectStore.delete])
+def test_pin_that_succeeds_while_the_deletion_starts_protects_the_snapshot(
+    main: MemoryStore, monkeypatch: pytest.MonkeyPatch, method: Callable[..., object]
+) -> None:
     older = main.save()
     newer = main.save()
-    request = getattr(main.objects, operation)
 
     def pin_before_first_request(*arguments, **options):
-        monkeypatch.setattr(main.objects, operation, request)
+        monkeypatch.undo()
         main.pin(older)
-        return request(*arguments, **options)
+        return method(main.objects, *arguments, **options)
 
-    monkeypatch.setattr(main.objects, operation, pin_before_first_request)
+    monkeypatch.setattr(main.objects, method.__name__, pin_before_first_request)
 
     main.prune(keep_last=1)
 
@@ -42,7 +48,9 @@ def test_pin_that_succeeds_while_the_deletion_starts_protects_the_snapshot(main,
 
 
 @pytest.mark.parametrize("flags", [(), ("--store", "offsite")])
-def test_pin_added_to_another_store_during_the_prompt_protects_the_snapshot(tmp_path, monkeypatch, flags):
+def test_pin_added_to_another_store_during_the_prompt_protects_the_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...]
+) -> None:
     with running_cluster(tmp_path) as cluster:
         older = cluster.save()
         cluster.save()
@@ -56,7 +64,7 @@ def test_pin_added_to_another_store_during_the_prompt_protects_the_snapshot(tmp_
     assert older in cluster.ids("main") & cluster.ids("offsite")
 
 
-def test_snapshot_is_kept_if_another_store_fails_after_the_listing(main, offsite):
+def test_snapshot_is_kept_if_another_store_fails_after_the_listing(main: MemoryStore, offsite: MemoryStore) -> None:
     older = main.save()
     main.save()
     offsite.objects.fail("head", StoreUnreachable("connection reset"))
@@ -69,7 +77,7 @@ def test_snapshot_is_kept_if_another_store_fails_after_the_listing(main, offsite
     assert older.id in main.ids
 
 
-def test_operator_checks_the_main_store_for_a_new_pin_before_it_prunes_a_copy(tmp_path):
+def test_operator_checks_the_main_store_for_a_new_pin_before_it_prunes_a_copy(tmp_path: Path) -> None:
     operator = OperatorWithCopies(tmp_path)
     operator.restart(copies_keep_last=1)
     older = operator.back_up()
