@@ -17,8 +17,7 @@ import zstandard
 from etcd_dr.config.cluster import WatchSection
 from etcd_dr.errors import StoreError
 from fakes.backup_files import flipped, snapshot_bytes, tarred, zipped
-from scenarios.test_watch_command import HOUR, Place
-from scenarios.test_watched_backups import WatchWorld
+from scenarios.external_backups import HOUR_SECONDS, BackupDirectory, ExternalBackupMonitor
 
 SNAPSHOT = snapshot_bytes(300)
 DAMAGED = flipped(SNAPSHOT, len(SNAPSHOT) // 2)
@@ -34,19 +33,24 @@ def truncated(body: bytes) -> bytes:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def monitor(tmp_path: Path) -> ExternalBackupMonitor:
+    return ExternalBackupMonitor(tmp_path)
+
+
+@pytest.fixture
+def backups(tmp_path: Path) -> BackupDirectory:
     """A directory with one good backup that is two hours old."""
-    place = Place(tmp_path)
-    add_file(place, "prod-1.tar.gz", gzip.compress(tarred({"etcd.db": SNAPSHOT, **PKI})), hours_ago=2)
-    return place
+    backups = BackupDirectory(tmp_path)
+    add_file(backups, "prod-1.tar.gz", gzip.compress(tarred({"etcd.db": SNAPSHOT, **PKI})), hours_ago=2)
+    return backups
 
 
-def add_file(place: Place, name: str, body: bytes, *, hours_ago: int = 1) -> None:
-    place.lay(name, body, at=int(time.time()) - hours_ago * HOUR)
+def add_file(backups: BackupDirectory, name: str, body: bytes, *, hours_ago: int = 1) -> None:
+    backups.write(name, body, modified_at=int(time.time()) - hours_ago * HOUR_SECONDS)
 
 
-def watch(place: Place, *options: str) -> dict[str, Any]:
-    document: dict[str, Any] = place.cli("watch", place.path, *options, "-o", "json").document
+def watch(backups: BackupDirectory, *options: str) -> dict[str, Any]:
+    document: dict[str, Any] = backups.cli("watch", backups.path, *options, "-o", "json").document
     return document
 
 
@@ -86,10 +90,10 @@ FAILED_BACKUPS = {
 
 
 @pytest.mark.parametrize("name", FAILED_BACKUPS)
-def test_failed_backup_is_reported(place: Place, name: str) -> None:
-    add_file(place, name, FAILED_BACKUPS[name])
+def test_failed_backup_is_reported(backups: BackupDirectory, name: str) -> None:
+    add_file(backups, name, FAILED_BACKUPS[name])
 
-    document = watch(place)
+    document = watch(backups)
 
     assert [(file["name"], file["is_good"]) for file in document["files"]] == [(name, False), ("prod-1.tar.gz", True)]
     assert document["exit_status"] == 1
@@ -125,10 +129,10 @@ UNRELATED_FILES = {
 
 
 @pytest.mark.parametrize("name", UNRELATED_FILES)
-def test_unrelated_file_is_counted_as_skipped(place: Place, name: str) -> None:
-    add_file(place, name, UNRELATED_FILES[name])
+def test_unrelated_file_is_counted_as_skipped(backups: BackupDirectory, name: str) -> None:
+    add_file(backups, name, UNRELATED_FILES[name])
 
-    document = watch(place)
+    document = watch(backups)
 
     assert document["exit_status"] == 0
     assert [file["name"] for file in document["files"]] == ["prod-1.tar.gz"]
@@ -136,104 +140,105 @@ def test_unrelated_file_is_counted_as_skipped(place: Place, name: str) -> None:
     assert skipped_count(document) == 1
 
 
-def test_text_output_names_skipped_files(place: Place) -> None:
-    add_file(place, "etcd-pki.zip", zipped(PKI))
+def test_text_output_names_skipped_files(backups: BackupDirectory) -> None:
+    add_file(backups, "etcd-pki.zip", zipped(PKI))
 
-    assert "skipped 1 file: archives without an etcd database (etcd-pki.zip)" in place.cli("watch", place.path).out
+    assert "skipped 1 file: archives without an etcd database (etcd-pki.zip)" in backups.cli("watch", backups.path).out
 
 
 @pytest.mark.parametrize("name", ["etcd.img", "latest.tmp", "data.json"])
 def test_intact_database_is_a_good_backup_under_any_name(tmp_path: Path, name: str) -> None:
-    place = Place(tmp_path)
-    add_file(place, name, SNAPSHOT)
+    backups = BackupDirectory(tmp_path)
+    add_file(backups, name, SNAPSHOT)
 
-    assert [file["is_good"] for file in watch(place)["files"]] == [True]
+    assert [file["is_good"] for file in watch(backups)["files"]] == [True]
 
 
 def test_damaged_files_are_reported_without_any_good_backup(tmp_path: Path) -> None:
-    place = Place(tmp_path)
-    add_file(place, "mon", DAMAGED, hours_ago=2)
-    add_file(place, "tue", ERROR)
+    backups = BackupDirectory(tmp_path)
+    add_file(backups, "mon", DAMAGED, hours_ago=2)
+    add_file(backups, "tue", ERROR)
 
-    document = watch(place)
+    document = watch(backups)
 
     assert [file["name"] for file in document["files"]] == ["tue", "mon"]
     assert document["severity"] == "critical"
 
 
 def test_encrypted_files_without_any_other_backup_are_unknown(tmp_path: Path) -> None:
-    place = Place(tmp_path)
-    add_file(place, "prod.age", ENCRYPTED)
+    backups = BackupDirectory(tmp_path)
+    add_file(backups, "prod.age", ENCRYPTED)
 
-    assert watch(place)["severity"] == "unknown"
+    assert watch(backups)["severity"] == "unknown"
 
 
 def test_skipped_files_do_not_use_up_the_read_limit(tmp_path: Path) -> None:
-    place = Place(tmp_path)
+    backups = BackupDirectory(tmp_path)
     for number in range(1, 6):
-        add_file(place, f"etcd-{number}.db", snapshot_bytes(60 - number), hours_ago=10 + number)
-        add_file(place, f"etcd-pki-{number}.zip", zipped(PKI), hours_ago=number)
-        add_file(place, f"etcd-{number}.log", ERROR, hours_ago=number)
+        add_file(backups, f"etcd-{number}.db", snapshot_bytes(60 - number), hours_ago=10 + number)
+        add_file(backups, f"etcd-pki-{number}.zip", zipped(PKI), hours_ago=number)
+        add_file(backups, f"etcd-{number}.log", ERROR, hours_ago=number)
 
-    document = watch(place, "--newest", "2")
+    document = watch(backups, "--newest", "2")
 
     assert [file["name"] for file in document["files"]] == ["etcd-1.db", "etcd-2.db"]
-    assert (skipped_count(document), document["not_read"]) == (10, 3)
+    assert skipped_count(document) == 10
+    assert document["not_read"] == 3
 
 
-def test_many_unrelated_files_are_counted_and_read_at_most_once(world: WatchWorld) -> None:
-    world.restart(watch=WatchSection(store="rke2-backups", newest=2))
-    world.write("etcd.db", hours_ago=1)
+def test_many_unrelated_files_are_counted_and_read_at_most_once(monitor: ExternalBackupMonitor) -> None:
+    monitor.restart(watch=WatchSection(store="rke2-backups", newest=2))
+    monitor.add_file("etcd.db", hours_ago=1)
     for number in range(120):
-        world.write(f"orders/{number}", b"order", hours_ago=1)
-        world.write(f"job-{number}.log", b"started", hours_ago=1)
+        monitor.add_file(f"orders/{number}", b"order", hours_ago=1)
+        monitor.add_file(f"job-{number}.log", b"started", hours_ago=1)
 
     for _ in range(3):
-        world.look(5)
+        monitor.scan(minutes_later=5)
 
-    assert world.names == ["etcd.db"]
-    assert sum(world.ledger.passed_over.values()) + world.ledger.beyond_limit == 240
-    assert set(world.other.reads.values()) == {1}
-    assert len(world.other.reads) < 240
-
-
-def test_file_with_an_ordinary_name_is_read_again_after_a_store_error(world: WatchWorld) -> None:
-    world.write("etcd-1.db", hours_ago=2)
-    world.look()
-    world.write("before-upgrade", hours_ago=1)
-    world.backups.fail("read", StoreError("the file system failed (EIO)"))
-    world.look(5)
-    assert [file.name for file in world.ledger.skipped] == ["before-upgrade"]
-
-    world.look(5)
-
-    assert world.names == ["etcd-1.db", "before-upgrade"]
+    assert monitor.cataloged_files == ["etcd.db"]
+    assert sum(monitor.ledger.passed_over.values()) + monitor.ledger.beyond_limit == 240
+    assert set(monitor.read_counts.values()) == {1}
+    assert len(monitor.read_counts) < 240
 
 
-def test_classification_of_an_earlier_release_is_replaced(world: WatchWorld) -> None:
-    world.write("prod-1.db", hours_ago=3)
-    world.write("before-upgrade.db", DAMAGED, hours_ago=2)
-    world.write("etcd-pki.tar.gz", gzip.compress(tarred(PKI)), hours_ago=1)
-    world.look()
-    key = world.layout.root + "watched.json"
-    ledger = json.loads(world.own.body(key))
+def test_file_with_an_ordinary_name_is_read_again_after_a_store_error(monitor: ExternalBackupMonitor) -> None:
+    monitor.add_file("etcd-1.db", hours_ago=2)
+    monitor.scan()
+    monitor.add_file("before-upgrade", hours_ago=1)
+    monitor.external_store.fail("read", StoreError("the file system failed (EIO)"))
+    monitor.scan(minutes_later=5)
+    assert [file.name for file in monitor.ledger.skipped] == ["before-upgrade"]
+
+    monitor.scan(minutes_later=5)
+
+    assert monitor.cataloged_files == ["etcd-1.db", "before-upgrade"]
+
+
+def test_classification_of_an_earlier_release_is_replaced(monitor: ExternalBackupMonitor) -> None:
+    monitor.add_file("prod-1.db", hours_ago=3)
+    monitor.add_file("before-upgrade.db", DAMAGED, hours_ago=2)
+    monitor.add_file("etcd-pki.tar.gz", gzip.compress(tarred(PKI)), hours_ago=1)
+    monitor.scan()
+    key = monitor.layout.root + "watched.json"
+    ledger = json.loads(monitor.result_store.body(key))
     for record in ledger["bad"]:
         del record["content"]
         record["is_backup"] = record["name"].startswith("etcd")
-    world.own.plant(key, json.dumps(ledger).encode())
+    monitor.result_store.plant(key, json.dumps(ledger).encode())
 
-    world.restart()
-    world.look(5)
+    monitor.restart()
+    monitor.scan(minutes_later=5)
 
-    assert [file.name for file in world.ledger.failed_backups] == ["before-upgrade.db"]
-    assert [file.name for file in world.ledger.skipped] == ["etcd-pki.tar.gz"]
+    assert [file.name for file in monitor.ledger.failed_backups] == ["before-upgrade.db"]
+    assert [file.name for file in monitor.ledger.skipped] == ["etcd-pki.tar.gz"]
 
 
-def test_hidden_files_and_symbolic_links_are_counted(place: Place) -> None:
-    add_file(place, ".backup.lock", b"4711\n")
-    (place.path / "latest.tar.gz").symlink_to("prod-1.tar.gz")
+def test_hidden_files_and_symbolic_links_are_counted(backups: BackupDirectory) -> None:
+    add_file(backups, ".backup.lock", b"4711\n")
+    (backups.path / "latest.tar.gz").symlink_to("prod-1.tar.gz")
 
-    result = place.cli("watch", place.path, "-o", "json")
+    result = backups.cli("watch", backups.path, "-o", "json")
 
     assert result.status == 0
     assert result.document["passed_over"] == [{"what": "hidden files and symbolic links", "files": 2}]

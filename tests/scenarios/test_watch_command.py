@@ -1,4 +1,4 @@
-"""`watch` and `snapshot import` as they are typed, on the files that people have."""
+"""`watch` and `snapshot import` on typical backup directories."""
 
 from __future__ import annotations
 
@@ -9,232 +9,223 @@ from pathlib import Path
 
 import pytest
 
-from builders.command_line import CommandLine, Done
 from etcd_dr.hints import hint_commands
-from fakes.backup_files import flipped, snapshot_bytes, zipped
+from fakes.backup_files import flipped, snapshot_bytes
 from real.peers.age_plugin import install
 from scenarios.documented_json import differences, examples
+from scenarios.external_backups import DEFAULT_MODIFIED_AT, HOUR_SECONDS, BackupDirectory
 from scenarios.file_traces import file_traces
-
-HOUR = 3600
-NIGHT = 1_787_194_800  # 2026-08-20 03:00 UTC
-
-
-class Place:
-    """A directory of k3s, and a command line without any configuration."""
-
-    def __init__(self, directory: Path) -> None:
-        self.cli = CommandLine(directory)
-        self.path = directory / "snapshots"
-        self.path.mkdir()
-        self._now = int(time.time())
-
-    def write(self, *, hours_ago: int, is_empty: bool = False) -> None:
-        at = self._now - hours_ago * HOUR
-        body = b"" if is_empty else zipped({"etcd-snapshot": snapshot_bytes(60 - hours_ago)})
-        self.lay(f"etcd-snapshot-node-1-{at}.zip", body, at=at)
-
-    def configure(self, text: str) -> None:
-        (self.cli.directory / "etcd-dr.yaml").write_text(text)
-
-    def lay(self, name: str, body: bytes, *, at: int = NIGHT) -> Path:
-        (self.path / name).write_bytes(body)
-        os.utime(self.path / name, (at, at))
-        return self.path / name
-
-    def imports(self, *files: Path) -> Done:
-        return self.cli("-o", "json", "snapshot", "import", "--store", self.cli.store, "--no-encryption", *files)
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Place(tmp_path)
+def backups(tmp_path: Path) -> BackupDirectory:
+    return BackupDirectory(tmp_path)
 
 
-def test_place_alone_is_enough(place: Place) -> None:
-    """No configuration, no store, no etcd; nothing is written, and the answer comes first."""
+def test_watch_needs_only_a_read_only_directory(backups: BackupDirectory) -> None:
+    """No configuration, store or etcd is required. The first line of the output is the result."""
     for hours in (48, 36, 24, 12):
-        place.write(hours_ago=hours)
-    place.path.chmod(0o555)
-    before = file_traces(place.path)
+        backups.write_k3s_backup(hours_ago=hours)
+    backups.path.chmod(0o555)
+    before = file_traces(backups.path)
 
-    told, document = place.cli("watch", place.path), place.cli("watch", place.path, "-o", "json").document
+    result = backups.cli("watch", backups.path)
+    document = backups.cli("watch", backups.path, "-o", "json").document
 
-    assert told.status == 0, told.err
-    assert told.out.startswith("GOOD: the newest good backup is 12.0 hours old (4 of 4 checked backups intact)\n")
-    assert file_traces(place.path) == before
-    assert [each["proven"] for each in document["files"]] == ["intact"] * 4
+    assert result.status == 0, result.err
+    assert result.out.startswith("GOOD: the newest good backup is 12.0 hours old (4 of 4 checked backups intact)\n")
+    assert file_traces(backups.path) == before
+    assert [file["proven"] for file in document["files"]] == ["intact"] * 4
     assert list(differences(examples()["watch"], document)) == []
 
 
-def test_empty_files_are_told_with_the_last_good_one(place: Place) -> None:
-    place.write(hours_ago=26)
-    place.write(hours_ago=2, is_empty=True)
-    place.write(hours_ago=1, is_empty=True)
+def test_reports_empty_files_and_the_last_good_backup(backups: BackupDirectory) -> None:
+    backups.write_k3s_backup(hours_ago=26)
+    backups.write_k3s_backup(hours_ago=2, is_empty=True)
+    backups.write_k3s_backup(hours_ago=1, is_empty=True)
 
-    done = place.cli("watch", place.path)
+    result = backups.cli("watch", backups.path)
 
-    assert done.status == 2
-    assert "the newest good backup is 26.0 hours old, and 2 newer files are unusable" in done.out
-    assert "has written 2 empty files since" in done.out
-    assert "Check the log of the backup job" in done.out
-    assert "Show the status of each file" not in done.out, "the page already lists the files"
+    assert result.status == 2
+    assert "the newest good backup is 26.0 hours old, and 2 newer files are unusable" in result.out
+    assert "has written 2 empty files since" in result.out
+    assert "Check the log of the backup job" in result.out
+    assert "Show the status of each file" not in result.out, "the page already lists the files"
 
 
-def test_backups_that_no_key_here_opens_are_neither_good_nor_bad(place: Place) -> None:
-    """The answer is not known, as for what is still being written; the next step names the place, to be pasted."""
-    sealed = b"age-encryption.org/v1\n-> X25519 x\n" + bytes(400)
+def test_result_is_unknown_for_incomplete_or_undecryptable_backups(backups: BackupDirectory) -> None:
+    encrypted = b"age-encryption.org/v1\n-> X25519 x\n" + bytes(400)
     for day in (20, 21):
-        place.lay(f"prod-2026-08-{day}T03:00:00Z.snap.age", sealed).touch()
+        backups.write(f"prod-2026-08-{day}T03:00:00Z.snap.age", encrypted).touch()
 
-    fresh = place.cli("watch", place.path)
-    for file in place.path.iterdir():
-        os.utime(file, (NIGHT, NIGHT))
-    done, document = place.cli("watch", place.path), place.cli("watch", place.path, "-o", "json").document
+    fresh = backups.cli("watch", backups.path)
+    for file in backups.path.iterdir():
+        os.utime(file, (DEFAULT_MODIFIED_AT, DEFAULT_MODIFIED_AT))
+    result = backups.cli("watch", backups.path)
+    document = backups.cli("watch", backups.path, "-o", "json").document
 
-    assert (fresh.status, "possibly incomplete" in fresh.out) == (3, True)
-    assert done.status == 3
-    assert done.out.startswith("UNKNOWN: none of the available keys can decrypt the 2 backups\n")
-    assert [hint_commands(each["next_step"]) for each in document["findings"]] == [
-        [f"etcd-dr watch {place.path} --identity KEYFILE"]
+    assert fresh.status == 3
+    assert "possibly incomplete" in fresh.out
+    assert result.status == 3
+    assert result.out.startswith("UNKNOWN: none of the available keys can decrypt the 2 backups\n")
+    assert [hint_commands(finding["next_step"]) for finding in document["findings"]] == [
+        [f"etcd-dr watch {backups.path} --identity KEYFILE"]
     ]
 
 
-def test_configured_cluster_keeps_its_proofs(place: Place) -> None:
-    """In the only other store; every other command has them, and takes no snapshot of such a cluster."""
-    place.write(hours_ago=3)
-    place.configure(
-        "clusters: [{name: edge, watch: {store: theirs}}]\n"
-        f"stores: [{{name: theirs, directory: {{path: {place.path}}}}}, {{name: own, directory: {{path: {place.cli.store}}}}}]\n"
+def test_configured_cluster_stores_verification_results_for_other_commands(backups: BackupDirectory) -> None:
+    """The results are saved in the only other store. The cluster has no endpoints, so `snapshot save` fails."""
+    backups.write_k3s_backup(hours_ago=3)
+    backups.configure(
+        "clusters: [{name: edge, watch: {store: external}}]\n"
+        f"stores: [{{name: external, directory: {{path: {backups.path}}}}}, "
+        f"{{name: own, directory: {{path: {backups.cli.store}}}}}]\n"
     )
 
-    looked, listed = place.cli("watch"), place.cli("snapshot", "list", "-o", "json")
-    saved, health = place.cli("snapshot", "save"), place.cli("health")
+    watched = backups.cli("watch")
+    listed = backups.cli("snapshot", "list", "-o", "json")
+    saved = backups.cli("snapshot", "save")
+    health = backups.cli("health")
 
-    assert looked.status == 0, looked.err
-    assert [each["level"] for each in listed.document["snapshots"]] == ["intact"]
-    assert (saved.status, "cannot take snapshots of this cluster" in saved.err) == (64, True)
+    assert watched.status == 0, watched.err
+    assert [entry["level"] for entry in listed.document["snapshots"]] == ["intact"]
+    assert saved.status == 64
+    assert "cannot take snapshots of this cluster" in saved.err
     assert health.out.startswith("OK edge: only backups are monitored, because no members are")
 
 
 @pytest.mark.parametrize(
-    ("cluster", "complaint"),
+    ("cluster", "message"),
     [
-        pytest.param("watch: {store: theirs}", "and set `store: proofs` for the cluster", id="no store for proofs"),
+        pytest.param("watch: {store: external}", "and set `store: proofs` for the cluster", id="no store for results"),
         pytest.param(
-            "store: theirs, watch: {store: theirs}", "`store` must differ from `watch.store`", id="proofs among theirs"
+            "store: external, watch: {store: external}",
+            "`store` must differ from `watch.store`",
+            id="results in the external store",
         ),
         pytest.param(
             "watch: {store: nowhere}",
-            "store 'nowhere' is not defined in stores (defined: theirs)",
-            id="an unknown store",
+            "store 'nowhere' is not defined in stores (defined: external)",
+            id="undefined store",
         ),
         pytest.param("etcd: {endpoints: ['http://h:2379']}", "store is required", id="no store at all"),
     ],
 )
-def test_nothing_is_written_to_a_watched_store_by_mistake(place: Place, cluster: str, complaint: str) -> None:
-    place.configure(f"clusters: [{{name: a, {cluster}}}]\nstores: [{{name: theirs, directory: {{path: /x}}}}]\n")
+def test_configuration_requires_a_separate_store_for_results(
+    backups: BackupDirectory, cluster: str, message: str
+) -> None:
+    backups.configure(f"clusters: [{{name: a, {cluster}}}]\nstores: [{{name: external, directory: {{path: /x}}}}]\n")
 
-    done = place.cli("config", "check")
+    result = backups.cli("config", "check")
 
-    assert done.status == 78
-    assert complaint in done.err
-
-
-def test_drill_that_cannot_be_tried_is_told_to_programs_too(place: Place) -> None:
-    """The backup may be good all the same."""
-    place.write(hours_ago=3)
-
-    done = place.cli("watch", place.path, "--drill", "-o", "json", environment={"PATH": ""})
-
-    assert done.status == 0, done.err
-    assert "etcd" in done.document["drill_problem"]
+    assert result.status == 78
+    assert message in result.err
 
 
-def test_nothing_here_says_where_to_look(place: Place) -> None:
-    wrong, empty = place.cli("watch", "/registry/pods"), place.cli("watch", place.path)
+def test_json_output_reports_a_drill_that_cannot_run(backups: BackupDirectory) -> None:
+    """The backup may still be good, so the command succeeds."""
+    backups.write_k3s_backup(hours_ago=3)
+
+    result = backups.cli("watch", backups.path, "--drill", "-o", "json", environment={"PATH": ""})
+
+    assert result.status == 0, result.err
+    assert "etcd" in result.document["drill_problem"]
+
+
+def test_explains_a_missing_or_empty_directory(backups: BackupDirectory) -> None:
+    wrong = backups.cli("watch", "/registry/pods")
+    empty = backups.cli("watch", backups.path)
 
     assert "etcdctl watch KEY" in wrong.err
-    assert (empty.status, "no etcd backups were found" in empty.out) == (2, True)
+    assert empty.status == 2
+    assert "no etcd backups were found" in empty.out
 
 
-def test_own_store_is_named_as_that_and_judged_where_it_is_plain(place: Place) -> None:
-    """Its log of changes is no damaged backup, and what is encrypted is not bad."""
-    place.write(hours_ago=3)
-    [file], store = place.path.iterdir(), place.cli.directory / "store"
-    snapshot_id = place.imports(file).document["imported"][0]["snapshot"]["id"]
+def test_recognizes_an_etcd_dr_store_and_verifies_its_unencrypted_snapshots(backups: BackupDirectory) -> None:
+    """Change log segments must not be reported as damaged backups."""
+    backups.write_k3s_backup(hours_ago=3)
+    [file] = backups.path.iterdir()
+    store = backups.cli.directory / "store"
+    snapshot_id = backups.import_files(file).document["imported"][0]["snapshot"]["id"]
     changes = store / "v1" / "default" / "changes" / snapshot_id
     changes.mkdir(parents=True)
     (changes / "segment").write_bytes(bytes(range(256)))
-    for each in (each for each in store.rglob("*") if each.is_file()):
-        os.utime(each, (time.time() - HOUR,) * 2)
+    for path in (path for path in store.rglob("*") if path.is_file()):
+        os.utime(path, (time.time() - HOUR_SECONDS,) * 2)
 
-    done = place.cli("watch", store)
-    kept = place.cli("watch", store, "--store", store)
-    listed = place.cli("snapshot", "list", "--store", store, "-o", "json").document["snapshots"]
+    result = backups.cli("watch", store)
+    with_store = backups.cli("watch", store, "--store", store)
+    listed = backups.cli("snapshot", "list", "--store", store, "-o", "json").document["snapshots"]
 
-    assert done.status == 0, done.out
-    assert f"{snapshot_id}/data" in done.out
-    assert f"etcd-dr snapshot list --store {store}" in done.out
-    assert kept.status == 0, kept.out
-    assert [each["id"] for each in listed] == [snapshot_id], "a look adds none to our own"
-
-
-def test_one_file_that_is_refused_does_not_end_an_import(place: Place) -> None:
-    """`import backups/*`: a checksum lies among them, and a day that can be read in two ways."""
-    refused = [place.lay("a.sha256", b"0" * 64), place.lay("etcd-04-05-2024.db", snapshot_bytes())]
-
-    done = place.imports(*refused, place.lay("etcd-31-01-2024.db", snapshot_bytes()))
-
-    assert [each["snapshot"]["taken_at"][:10] for each in done.document["imported"]] == ["2024-01-31"]
-    assert [each["file"] for each in done.document["refused"]] == list(map(str, refused))
-    assert done.status != 0
+    assert result.status == 0, result.out
+    assert f"{snapshot_id}/data" in result.out
+    assert f"etcd-dr snapshot list --store {store}" in result.out
+    assert with_store.status == 0, with_store.out
+    assert [snapshot["id"] for snapshot in listed] == [snapshot_id], "the scan must not add a duplicate"
 
 
-def test_status_and_import_agree_on_a_wrong_trailer(place: Place) -> None:
-    """Only the trailer tells of a bit that flipped in a value."""
-    file = place.lay("etcd-1602776135.db", flipped(snapshot_bytes(), -1))
+def test_import_continues_after_a_rejected_file(backups: BackupDirectory) -> None:
+    """`snapshot import backups/*` can match a checksum file, or a name with an ambiguous date."""
+    rejected = [backups.write("a.sha256", b"0" * 64), backups.write("etcd-04-05-2024.db", snapshot_bytes())]
 
-    assert place.cli("snapshot", "status", file).status == place.imports(file).status == 65
+    result = backups.import_files(*rejected, backups.write("etcd-31-01-2024.db", snapshot_bytes()))
 
-
-def test_files_that_were_named_in_local_time_tell_their_zone_together(place: Place) -> None:
-    """One file alone could as well have been copied later."""
-    first = place.lay("etcd-2026-08-19_0830.db", snapshot_bytes(10), at=NIGHT - 24 * HOUR + 20)
-    second = place.lay("etcd-2026-08-20_0830.db", snapshot_bytes(11), at=NIGHT + 20)
-
-    imported = place.imports(first, second).document["imported"]
-
-    assert [each["snapshot"]["taken_at"] for each in imported] == ["2026-08-19T03:00:00Z", "2026-08-20T03:00:00Z"]
+    assert [entry["snapshot"]["taken_at"][:10] for entry in result.document["imported"]] == ["2024-01-31"]
+    assert [entry["file"] for entry in result.document["refused"]] == list(map(str, rejected))
+    assert result.status != 0
 
 
-def test_key_in_hardware_stores_and_fetches(place: Place, tmp_path: Path, stock_program: Callable[[str], Path]) -> None:
-    """The programs are found where the configuration says; nothing else has to be set."""
+def test_status_and_import_agree_on_a_wrong_trailer(backups: BackupDirectory) -> None:
+    """Only the checksum trailer can detect a flipped bit in a value."""
+    file = backups.write("etcd-1602776135.db", flipped(snapshot_bytes(), -1))
+
+    assert backups.cli("snapshot", "status", file).status == backups.import_files(file).status == 65
+
+
+def test_import_infers_the_time_zone_from_several_file_names(backups: BackupDirectory) -> None:
+    """With a single file, the offset could also mean that the file was copied later."""
+    first = backups.write(
+        "etcd-2026-08-19_0830.db", snapshot_bytes(10), modified_at=DEFAULT_MODIFIED_AT - 24 * HOUR_SECONDS + 20
+    )
+    second = backups.write("etcd-2026-08-20_0830.db", snapshot_bytes(11), modified_at=DEFAULT_MODIFIED_AT + 20)
+
+    imported = backups.import_files(first, second).document["imported"]
+
+    assert [entry["snapshot"]["taken_at"] for entry in imported] == ["2026-08-19T03:00:00Z", "2026-08-20T03:00:00Z"]
+
+
+def test_import_and_fetch_work_with_an_age_plugin(
+    backups: BackupDirectory, tmp_path: Path, stock_program: Callable[[str], Path]
+) -> None:
+    """`tools.directories` is the only setting that is required to find age and the plugin."""
     (tmp_path / "age").symlink_to(stock_program("age"))
-    key, store = install(tmp_path, "software"), ("--store", place.cli.store)
-    place.configure(f"tools: {{directories: [{tmp_path}]}}\nencryption: {{recipients: [{key.recipient}]}}\n")
-    identity, back = place.lay("key", key.identity.encode()), tmp_path / "back.db"
+    key = install(tmp_path, "software")
+    store = ("--store", backups.cli.store)
+    backups.configure(f"tools: {{directories: [{tmp_path}]}}\nencryption: {{recipients: [{key.recipient}]}}\n")
+    identity = backups.write("key", key.identity.encode())
+    fetched_file = tmp_path / "back.db"
 
-    imported = place.cli("snapshot", "import", *store, place.lay("etcd-31-01-2024.db", snapshot_bytes()))
-    fetched = place.cli("snapshot", "fetch", *store, "latest", "--identity", identity, "--to", back)
+    imported = backups.cli("snapshot", "import", *store, backups.write("etcd-31-01-2024.db", snapshot_bytes()))
+    fetched = backups.cli("snapshot", "fetch", *store, "latest", "--identity", identity, "--to", fetched_file)
 
     assert imported.status == fetched.status == 0, imported.err + fetched.err
-    assert back.read_bytes() == snapshot_bytes()
+    assert fetched_file.read_bytes() == snapshot_bytes()
 
 
-def test_ledger_in_the_wording_of_an_earlier_release_gives_the_same_result(place: Place) -> None:
-    place.write(hours_ago=26)
-    place.write(hours_ago=2, is_empty=True)
-    place.lay("backup.log", b"done\n")
-    command = ("watch", place.path, "--store", place.cli.store, "-o", "json")
-    before = place.cli(*command)
-    [ledger] = Path(place.cli.store).rglob("watched.json")
+def test_ledger_in_the_wording_of_an_earlier_release_gives_the_same_result(backups: BackupDirectory) -> None:
+    backups.write_k3s_backup(hours_ago=26)
+    backups.write_k3s_backup(hours_ago=2, is_empty=True)
+    backups.write("backup.log", b"done\n")
+    command = ("watch", backups.path, "--store", backups.cli.store, "-o", "json")
+    before = backups.cli(*command)
+    [ledger] = Path(backups.cli.store).rglob("watched.json")
     current = ledger.read_text()
     earlier = current.replace("the file is empty", "has 0 bytes").replace("logs, text files,", "logs, texts,")
-    assert ("has 0 bytes" in earlier, "logs, texts," in earlier) == (True, True)
+    assert "has 0 bytes" in earlier
+    assert "logs, texts," in earlier
     ledger.write_text(earlier)
 
-    after = place.cli(*command)
+    after = backups.cli(*command)
 
     assert after.status == before.status
     assert after.document["passed_over"] == before.document["passed_over"]
