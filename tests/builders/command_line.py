@@ -1,8 +1,9 @@
-"""The command as tests call it: in this process, with an environment, streams and places of its own.
+"""Runs etcd-dr commands in the test process, with isolated environment variables, streams and configuration.
 
-cli = CommandLine(tmp_path)
-done = cli("snapshot", "list", "--store", cli.store)
-assert done.status == 0
+Example:
+    cli = CommandLine(tmp_path)
+    result = cli("snapshot", "list", "--store", cli.store)
+    assert result.status == 0
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from etcd_dr.cli.program import run
 
 
 class Stream(io.StringIO):
-    """A stream that may claim to be a terminal."""
+    """An in-memory text stream that can simulate a terminal."""
 
     def __init__(self, text: str = "", *, is_terminal: bool = False) -> None:
         super().__init__(text)
@@ -31,7 +32,7 @@ class Stream(io.StringIO):
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """How a command ended and what it said."""
+    """The exit status, standard output and standard error of a command."""
 
     status: int
     out: str
@@ -39,21 +40,21 @@ class Done:
 
     @property
     def document(self) -> dict[str, Any]:
-        """The answer as JSON."""
-        found: dict[str, Any] = json.loads(self.out)
-        return found
+        """Standard output, parsed as JSON."""
+        document: dict[str, Any] = json.loads(self.out)
+        return document
 
     @property
     def error(self) -> dict[str, Any]:
-        """The error as JSON: the one line of standard error that is an error document."""
+        """The JSON error on standard error, which must contain exactly one."""
         [line] = [line for line in self.err.splitlines() if line.startswith('{"error"')]
-        found: dict[str, Any] = json.loads(line)["error"]
-        return found
+        error: dict[str, Any] = json.loads(line)["error"]
+        return error
 
 
 @dataclass
 class CommandLine:
-    """Calls the command; `directory` takes the store and whatever a test puts there."""
+    """Runs commands. `directory` contains the store and the optional configuration file, etcd-dr.yaml."""
 
     directory: Path
     environment: dict[str, str] = field(default_factory=dict)
@@ -63,18 +64,19 @@ class CommandLine:
 
     @property
     def store(self) -> str:
-        """An empty directory store."""
+        """The path of a directory store that is initially empty."""
         return str(self.directory / "store")
 
     def __call__(
         self,
-        *words: object,
+        *arguments: object,
         stdin: str | None = None,
         environment: Mapping[str, str] | None = None,
-        is_watched: bool = False,
+        stderr_is_terminal: bool = False,
     ) -> Done:
-        """Run one command. `stdin` is typed at a terminal; None: there is none. `is_watched`: errors go to one."""
-        out, err = Stream(), Stream(is_terminal=is_watched)
+        """Run a command. If `stdin` is set, standard input is a terminal at which the user types that text."""
+        out = Stream()
+        err = Stream(is_terminal=stderr_is_terminal)
         process = Process(
             environment={**self.environment, **(environment or {})},
             stdin=Stream(stdin or "", is_terminal=stdin is not None),
@@ -82,5 +84,5 @@ class CommandLine:
             stderr=err,
             default_config_paths=(self.directory / "etcd-dr.yaml",),
         )
-        status = run([str(word) for word in words], process)
+        status = run([str(argument) for argument in arguments], process)
         return Done(status, out.getvalue(), err.getvalue())

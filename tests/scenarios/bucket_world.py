@@ -1,12 +1,8 @@
-"""A bucket with three snapshots of its owner, to which somebody else can write: a directory that the test made.
-
-bucket = Bucket(tmp_path)
-bucket.forge()                        # by the product itself, with the bucket's credentials and no signing key
-assert bucket.latest() == 32          # the keys in what `latest-verified` brings
-"""
+"""A directory store with three signed snapshots, to which an attacker also has write access."""
 
 from __future__ import annotations
 
+import copy
 import json
 import shutil
 from collections.abc import Sequence
@@ -15,7 +11,7 @@ from pathlib import Path
 from builders.command_line import CommandLine, Done
 from etcd_dr.config.model import TrustSection
 from etcd_dr.config.stores import StoreSection
-from etcd_dr.domain.layout import ClusterLayout, SnapshotId
+from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.ports.object_store import ObjectStore
@@ -28,99 +24,110 @@ from fakes.etcd_database import EtcdDatabase
 from fakes.signers import Person
 
 LAYOUT = ClusterLayout("", "prod")
-HOURS = ("2026-08-20T03:00:00Z", "2026-08-20T04:00:00Z", "2026-08-20T05:00:00Z")
-LATER = "2026-08-20T06:00:00Z"
+OLDEST_KEYS = 30
+MIDDLE_KEYS = 31
+NEWEST_KEYS = 32
+FORGED_KEYS = 90
 
 
 def saved_file(path: Path, keys: int) -> Path:
-    """Write what `etcdctl snapshot save` would of a database with so many keys."""
+    """Write a snapshot with the given number of keys, in the format of `etcdctl snapshot save`."""
     path.write_bytes(snapshot_file(EtcdDatabase.of_keys(keys).to_bytes()))
     return path
 
 
-class Bucket:
-    """`old`, `middle` and `newest` are the ids of the owner's snapshots, `forged` that of the stranger's last one."""
+class SignedStore:
+    """Each snapshot has a different number of keys, so that a test can identify the database that was fetched.
+
+    Methods that read the store trust only `owner`, unless `trusting` is set. `mallory` is the attacker.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.owner, self.mallory = Person(directory, "owner"), Person(directory, "mallory")
-        self._cli = CommandLine(directory, {"HOME": str(directory)})
+        self.owner = Person(directory, "owner")
+        self.mallory = Person(directory, "mallory")
         self.recipient = self._cli("keygen", "--to", directory / "age.key").out.strip()
-        for keys, at in zip((30, 31, 32), HOURS, strict=True):
-            self.save(keys, at=at)
-        self.old, self.middle, self.newest = sorted(each.name for each in self.place("snapshots").iterdir())
+        self.oldest_id = self.save(OLDEST_KEYS, signer=self.owner, at="2026-08-20T03:00:00Z")
+        self.middle_id = self.save(MIDDLE_KEYS, signer=self.owner, at="2026-08-20T04:00:00Z")
+        self.newest_id = self.save(NEWEST_KEYS, signer=self.owner, at="2026-08-20T05:00:00Z")
 
-    @classmethod
-    def copy_of(cls, made: Bucket, directory: Path) -> Bucket:
-        """Return the same bucket in another directory: making one takes longer than most of what is tried on it."""
-        copied = cls.__new__(cls)
-        copied.__dict__.update(made.__dict__)
-        shutil.copytree(made.directory, directory, dirs_exist_ok=True)
-        copied.directory, copied._cli = directory, CommandLine(directory, {"HOME": str(directory)})
+    def copy_to(self, directory: Path) -> SignedStore:
+        """Return an independent copy. Creating a new store takes longer than most tests."""
+        shutil.copytree(self.directory, directory, dirs_exist_ok=True)
+        copied = copy.copy(self)
+        copied.directory = directory
         return copied
 
-    def save(self, keys: int, *, at: str = LATER, by: str = "owner", cluster: str = "prod") -> str:
-        """Store a database of so many keys, signed by `owner`, `mallory` or nobody. Return its id."""
-        environment = {"ETCD_DR_TRUST__SIGNING_KEY": str(getattr(self, by).key_file)} if by else {}
-        words = ("--cluster", cluster, "--recipient", self.recipient, "--taken-at", at)
+    def save(self, keys: int, *, signer: Person | None, at: str = "2026-08-20T06:00:00Z", cluster: str = "prod") -> str:
+        """Import a snapshot with the given number of keys, and return its ID."""
+        environment = {"ETCD_DR_TRUST__SIGNING_KEY": str(signer.key_file)} if signer else {}
+        flags = ("--cluster", cluster, "--recipient", self.recipient, "--taken-at", at)
         file = saved_file(self.directory / f"{keys}.db", keys)
-        done = self._run("snapshot", "import", file, *words, environment=environment)
-        assert done.status == 0, done.err
-        return str(done.document["imported"][0]["snapshot"]["id"])
+        result = self._run("snapshot", "import", file, *flags, environment=environment)
+        assert result.status == 0, result.err
+        return str(result.document["imported"][0]["snapshot"]["id"])
 
-    def forge(self, *, keys: int = 90, by: str = "", **more: str) -> None:
-        """Store a database of the stranger, who has the bucket's credentials and the public key from a manifest."""
-        self.forged = self.save(keys, by=by, **more)
+    def forge(self, *, signer: Person | None = None) -> str:
+        """Import a newer snapshot as the attacker, who can read the encryption recipient from any manifest."""
+        return self.save(FORGED_KEYS, signer=signer)
 
-    def _run(self, *words: object, environment: dict[str, str]) -> Done:
-        return self._cli("-o", "json", *words, "--store", self._cli.store, environment=environment)
-
-    def latest(self, *, trusting: Sequence[Person] | None = None) -> int | None:
-        """Return how many keys are in what `latest-verified` brings back; None: it brings nothing."""
+    def fetch_key_count(self, *, trusting: Sequence[Person] | None = None) -> int | None:
+        """Fetch `latest-verified` and return its number of keys, or None if the command fails."""
         file = self.directory / "fetched.db"
-        signers = ",".join(each.line for each in ([self.owner] if trusting is None else trusting))
-        words = ("--cluster", "prod", "--to", file, "--overwrite", "--identity", self.directory / "age.key")
+        signers = ",".join(self._signers(trusting))
+        flags = ("--cluster", "prod", "--to", file, "--overwrite", "--identity", self.directory / "age.key")
         environment = {"ETCD_DR_TRUST__SIGNERS": signers} if signers else {}
-        done = self._run("snapshot", "fetch", *words, environment=environment)
-        if done.status:
+        if self._run("snapshot", "fetch", *flags, environment=environment).status != 0:
             return None
-        return next(
-            int(each.stem) for each in self.directory.glob("[0-9]*.db") if each.read_bytes() == file.read_bytes()
-        )
+        originals = self.directory.glob("[0-9]*.db")
+        return next(int(path.stem) for path in originals if path.read_bytes() == file.read_bytes())
 
-    def store(self, *, signing: Person | None = None, trusting: Sequence[Person] | None = None) -> ObjectStore:
-        """Open the bucket as a process does that signs as this person, and trusts the owner."""
-        trusted = [self.owner] if trusting is None else trusting
+    def open(self, *, signing: Person | None = None, trusting: Sequence[Person] | None = None) -> ObjectStore:
         section = StoreSection.model_validate({"name": "any", "directory": {"path": self.directory / "store"}})
-        signers = tuple(each.line for each in trusted)
-        trust = TrustSection(signers=signers, signing_key=signing.key_file if signing else None)
+        trust = TrustSection(signers=self._signers(trusting), signing_key=signing.key_file if signing else None)
         return open_store(section, fake_context(), trust)
 
     def archive(self, *, signing: Person | None = None, trusting: Sequence[Person] | None = None) -> Archive:
-        return Archive(self.store(signing=signing, trusting=trusting), LAYOUT, fake_context())
+        return Archive(self.open(signing=signing, trusting=trusting), LAYOUT, fake_context())
 
     def catalog(self, *, trusting: Sequence[Person] | None = None) -> Catalog:
         return read_catalog(self.archive(trusting=trusting))
 
-    def place(self, key: str) -> Path:
-        """Where an object of the cluster lies."""
+    def path(self, key: str) -> Path:
+        """Return the path of an object. `key` is relative to the cluster's prefix."""
         return self.directory / "store" / LAYOUT.root / key
 
-    def id_of(self, which: str) -> SnapshotId:
-        """Return the id that is given, or that one of the four words stands for."""
-        return SnapshotId.parse(getattr(self, which, which))
+    def folder(self, snapshot_id: str) -> Path:
+        return self.path(f"snapshots/{snapshot_id}")
 
-    def folder(self, which: str) -> Path:
-        return self.place(f"snapshots/{self.id_of(which)}")
+    def delete_folder(self, snapshot_id: str) -> None:
+        """Delete a snapshot without writing a removal record."""
+        shutil.rmtree(self.folder(snapshot_id))
 
-    def manifest(self, which: str) -> SignedRecord:
-        return SignedRecord.of((self.folder(which) / "manifest.json").read_bytes())
+    def copy_folder(self, snapshot_id: str, *, to: str) -> None:
+        shutil.copytree(self.folder(snapshot_id), self.folder(to))
 
-    def rewrite(self, which: str, body: bytes, signature: bytes) -> None:
-        (self.folder(which) / "manifest.json").write_bytes(SignedRecord(body, signature).to_bytes())
+    def manifest(self, snapshot_id: str) -> SignedRecord:
+        return SignedRecord.of((self.folder(snapshot_id) / "manifest.json").read_bytes())
 
-    def edit(self, which: str, **changes: object) -> None:
-        """Change fields of a manifest and leave its signature as it is."""
-        signed = self.manifest(which)
+    def replace_signature(self, snapshot_id: str, signature: bytes) -> None:
+        self._write_manifest(snapshot_id, SignedRecord(self.manifest(snapshot_id).body, signature))
+
+    def edit_manifest(self, snapshot_id: str, **changes: object) -> None:
+        """Change JSON fields of a manifest without updating its signature."""
+        signed = self.manifest(snapshot_id)
         body = json.dumps(json.loads(signed.body) | changes, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
-        self.rewrite(which, body.encode(), signed.signature)
+        self._write_manifest(snapshot_id, SignedRecord(body.encode(), signed.signature))
+
+    def _write_manifest(self, snapshot_id: str, record: SignedRecord) -> None:
+        (self.folder(snapshot_id) / "manifest.json").write_bytes(record.to_bytes())
+
+    def _signers(self, trusting: Sequence[Person] | None) -> tuple[str, ...]:
+        return (self.owner.line,) if trusting is None else tuple(person.line for person in trusting)
+
+    @property
+    def _cli(self) -> CommandLine:
+        return CommandLine(self.directory, {"HOME": str(self.directory)})
+
+    def _run(self, *arguments: object, environment: dict[str, str]) -> Done:
+        return self._cli("-o", "json", *arguments, "--store", self._cli.store, environment=environment)

@@ -1,4 +1,4 @@
-"""Tell whether anything touched files: what was only read has the same traces afterwards."""
+"""Captures the state of files, so that a test can check that they were not modified."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from pathlib import Path
 
 
 def file_traces(*directories: Path) -> dict[Path, tuple[object, ...]]:
-    """Return number, size, times and digest of everything below these directories. Not when it was read."""
-    found = {}
+    """Return the inode, size, mtime, ctime and digest of each path and its descendants."""
+    states = {}
     for path in (path for directory in directories for path in (directory, *directory.rglob("*"))):
         status = path.stat()
         digest = hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else ""
-        found[path] = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns, digest)
-    return found
+        states[path] = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns, digest)
+    return states

@@ -60,12 +60,20 @@ def transition(days: int, storage_class: str) -> str:
 
 
 def problem_codes(
-    bucket: ServedBucket, habit: Habit, *, interval: timedelta | None = DAY, has_pins: bool = False, **sections: Any
+    bucket: ServedBucket,
+    behavior: Habit,
+    *,
+    interval: timedelta | None = DAY,
+    has_pins: bool = False,
+    retention: dict[str, Any] | None = None,
+    changes: dict[str, Any] | None = None,
 ) -> list[str]:
-    archive = Archive(bucket.open(habit, tags={"team": "platform"}), LAYOUT, fake_context())
-    policy = RetentionSection(**sections.get("retention", {"keep_monthly": 12})).policy
-    changes = ChangesSection(**sections.get("changes", {}))
-    return [problem.code for problem in check_lifecycle(archive, policy, changes, interval=interval, has_pins=has_pins)]
+    archive = Archive(bucket.open(behavior, tags={"team": "platform"}), LAYOUT, fake_context())
+    section = RetentionSection(keep_monthly=12) if retention is None else RetentionSection(**retention)
+    problems = check_lifecycle(
+        archive, section.policy, ChangesSection(**(changes or {})), interval=interval, has_pins=has_pins
+    )
+    return [problem.code for problem in problems]
 
 
 @pytest.mark.parametrize(
@@ -138,7 +146,7 @@ def test_expiration_after_seven_days_is_compared_with_the_policy(
 
 
 @pytest.mark.parametrize(
-    ("habit", "expected"),
+    ("behavior", "expected"),
     [
         pytest.param(with_rule(status="Disabled"), [], id="disabled rule"),
         pytest.param(refuses(lambda request: "lifecycle" in request.query), [UNKNOWN], id="access denied"),
@@ -148,24 +156,24 @@ def test_expiration_after_seven_days_is_compared_with_the_policy(
         pytest.param(keeps_versions("<Action><Delete/></Action>"), [UNKNOWN], id="Google Cloud Storage schema"),
     ],
 )
-def test_rules_that_are_disabled_or_unreadable(bucket: ServedBucket, habit: Habit, expected: list[str]) -> None:
-    assert problem_codes(bucket, habit) == expected
+def test_rules_that_are_disabled_or_unreadable(bucket: ServedBucket, behavior: Habit, expected: list[str]) -> None:
+    assert problem_codes(bucket, behavior) == expected
 
 
 def test_operator_reports_a_conflicting_rule_until_it_is_removed(bucket: ServedBucket, tmp_path: Path) -> None:
-    world = OperatorHarness(tmp_path, keep_monthly=12)
-    world.scope.archive = Archive(bucket.open(with_rule()), LAYOUT, world.context)
+    operator = OperatorHarness(tmp_path, keep_monthly=12)
+    operator.scope.archive = Archive(bucket.open(with_rule()), LAYOUT, operator.context)
 
-    world.controller.refresh()
-    world.controller.check_health()
+    operator.controller.refresh()
+    operator.controller.check_health()
 
-    assert len(world.scope.state.report.by_code(EXPIRES)) == 1
+    assert len(operator.scope.state.report.by_code(EXPIRES)) == 1
 
     bucket.habits.clear()
-    world.controller.refresh()
-    world.controller.check_health()
+    operator.controller.refresh()
+    operator.controller.check_health()
 
-    assert world.scope.state.report.by_code(EXPIRES) == ()
+    assert operator.scope.state.report.by_code(EXPIRES) == ()
 
 
 @pytest.mark.parametrize(("retention", "warning_count"), [(None, 1), ({"keep_within": "2d"}, 0)])
@@ -207,7 +215,8 @@ def test_missing_permission_to_list_versions_is_reported(
     failure = cli("snapshot", "list", "-o", "json").document["hidden_check_failure"]
     undelete = cli("snapshot", "undelete", "-o", "json")
 
-    assert (listing.status, failure["is_versioned"]) == (0, is_versioned)
+    assert listing.status == 0
+    assert failure["is_versioned"] == is_versioned
     assert "s3:ListBucketVersions" in listing.out
     assert undelete.error["code"] == "store.denied"
 
@@ -226,7 +235,7 @@ def test_store_that_does_not_implement_versions_hides_nothing(bucket: ServedBuck
     assert cli("snapshot", "list", "-o", "json").document["hidden_check_failure"] is None
 
 
-def test_missing_permission_to_remove_a_marker_is_named(bucket: ServedBucket) -> None:
+def test_missing_permission_to_remove_a_marker_is_reported(bucket: ServedBucket) -> None:
     now = bucket.clock.now()
     hidden = HiddenObject("etcd/data", 1, "v1", modified_at=now, hidden_at=now, marker_ids=("m1",))
 

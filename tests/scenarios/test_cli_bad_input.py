@@ -1,4 +1,4 @@
-"""Bad input, one row each: a clear error, the right exit status, never a traceback."""
+"""Invalid input produces a clear error and the correct exit status, without a traceback."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ RECIPIENT = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
 FILES = {
     "text.db": "not a database\n",
     "empty.db": "",
-    "key": "this is no key\n",
-    "odd.yaml": "clusters: []\nretension: {}\n",
+    "key": "not a key\n",
+    "misspelled.yaml": "clusters: []\nretension: {}\n",
     "not.yaml": "a: [",
     "good.yaml": CONFIG,
     "hourly.yaml": CONFIG.replace("prod,", 'prod, schedule: {cron: "@hourly"},'),
@@ -35,7 +35,7 @@ FILES = {
     "duration.yaml": CONFIG.replace("prod,", "prod, snapshot: {stall_timeout: 30},"),
     "jitter.yaml": CONFIG.replace("prod,", 'prod, schedule: {cron: "@hourly", jitter: 2h},'),
     "empty.yaml": CONFIG.replace('["http://127.0.0.1:1"]', "[]"),
-    "lacks.yaml": CONFIG.replace("store: here, ", ""),
+    "no-store.yaml": CONFIG.replace("store: here, ", ""),
 }
 
 
@@ -48,26 +48,26 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
     return CommandLine(tmp_path)
 
 
-def assert_is_clear(done: Done, *, status: int, says: str) -> None:
-    assert done.status == status, done.err
-    assert says.lower() in done.err.lower()
-    assert done.err.splitlines()[0].startswith("error: ")
-    assert not any(words in done.err for words in ("Traceback", "this is a bug", "hunter2"))
-    assert done.out == ""
+def assert_clear_error(result: Done, *, status: int, message: str) -> None:
+    assert result.status == status, result.err
+    assert message.lower() in result.err.lower()
+    assert result.err.splitlines()[0].startswith("error: ")
+    assert not any(text in result.err for text in ("Traceback", "this is a bug", "hunter2"))
+    assert result.out == ""
 
 
 CASES = [
     # the configuration file
     ("--config missing.yaml snapshot list", 78, "missing.yaml"),
     ("--config . snapshot list", 78, "is a directory"),
-    ("--config odd.yaml snapshot list", 78, "retension"),
+    ("--config misspelled.yaml snapshot list", 78, "retension"),
     ("--config not.yaml snapshot list", 78, "invalid YAML"),
     ("--config etcd.db snapshot list", 78, "is not UTF-8"),
     ("--config cron.yaml snapshot list", 78, "schedule.cron"),
     ("--config duration.yaml snapshot list", 78, "has no unit"),
     ("--config jitter.yaml snapshot list", 78, "2h"),
     ("--config empty.yaml snapshot list", 78, "must have at least 1 entry"),
-    ("--config lacks.yaml snapshot list", 78, "store is required"),
+    ("--config no-store.yaml snapshot list", 78, "store is required"),
     ("--config good.yaml --cluster lab snapshot list", 64, "cluster lab"),
     ("--config good.yaml --cluster ../.. snapshot list", 64, "a cluster name must consist of"),
     # the store
@@ -146,49 +146,55 @@ CASES = [
         "--dial-timeout: invalid duration '5'; use a value such as",
     ),
     ("members --endpoints http://h:1 --command-timeout 5", 64, "--command-timeout: invalid duration '5'; use a"),
-    # health is a Nagios plugin: 3, unknown
+    # `health` follows the Nagios plugin convention, in which status 3 means "unknown"
     ("health", 3, "--endpoints"),
-    ("health --config odd.yaml", 3, "is not a known key"),
+    ("health --config misspelled.yaml", 3, "is not a known key"),
     ("health --nonsense", 3, "no such option"),
     ("health --endpoints http://127.0.0.1:1 --watch --interval soon", 3, "invalid duration"),
     ("health --endpoints http://127.0.0.1:1 --watch --interval 0s", 3, "longer than 0s"),
     # other commands
     ("docs no-such-page", 64, "etcd-dr docs"),
     ("operator", 78, "no configuration file was found"),
-    ("operator --config odd.yaml", 78, "is not a known key"),
+    ("operator --config misspelled.yaml", 78, "is not a known key"),
     ("operator --config good.yaml --store store", 64, "the operator does not accept --store"),
     ("demo --etcd-dir .", 69, "etcdctl"),
 ]
 
 
-@pytest.mark.parametrize(("words", "status", "says"), CASES, ids=[words for words, _, _ in CASES])
-def test_bad_input_ends_in_one_clear_error(cli: CommandLine, words: str, status: int, says: str) -> None:
-    assert_is_clear(cli(*words.split()), status=status, says=says)
+@pytest.mark.parametrize(("command_line", "status", "message"), CASES, ids=[case[0] for case in CASES])
+def test_invalid_input_produces_a_clear_error(cli: CommandLine, command_line: str, status: int, message: str) -> None:
+    assert_clear_error(cli(*command_line.split()), status=status, message=message)
 
 
-def test_demo_is_for_people(cli: CommandLine) -> None:
-    done = cli("demo", "-o", "json")
+def test_demo_rejects_json_output(cli: CommandLine) -> None:
+    result = cli("demo", "-o", "json")
 
-    assert (done.status, done.error["code"]) == (64, "usage")
+    assert result.status == 64
+    assert result.error["code"] == "usage"
 
 
-def test_members_that_refuse_connections_are_named_with_their_reasons(cli: CommandLine) -> None:
-    """That is an error where a snapshot is asked for, and an answer of `members` and `health`."""
+def test_reports_members_that_refuse_connections(cli: CommandLine) -> None:
+    """This is an error for `snapshot save`, but a regular result for `members` and `health`."""
     with closed_port() as port:
-        there = ("--endpoints", f"127.0.0.1:{port}")
-        saved = cli("snapshot", "save", *there, "--no-encryption", "--log-level", "error", "--store", cli.store)
-        members, health = cli("members", *there), cli("health", *there, "-o", "json")
+        endpoints = ("--endpoints", f"127.0.0.1:{port}")
+        saved = cli("snapshot", "save", *endpoints, "--no-encryption", "--log-level", "error", "--store", cli.store)
+        members = cli("members", *endpoints)
+        health = cli("health", *endpoints, "-o", "json")
 
-    assert_is_clear(saved, status=69, says="refused")
+    assert_clear_error(saved, status=69, message="refused")
     assert "etcd-dr health" in saved.err
-    assert (members.status, "connection refused" in members.out) == (69, True)
+    assert members.status == 69
+    assert "connection refused" in members.out
     assert health.document["quorum"]["verdict"] == "cannot-tell"
     assert health.status == health.document["exit_status"] in (2, 3)
 
 
-@pytest.mark.skipif(os.geteuid() == 0 and not shutil.which("setpriv"), reason="root may read everything")
+@pytest.mark.skipif(
+    os.geteuid() == 0 and not shutil.which("setpriv"),
+    reason="root ignores file permissions, and setpriv is not installed",
+)
 @pytest.mark.parametrize(
-    ("locked", "words", "status"),
+    ("unreadable", "command_line", "status"),
     [
         pytest.param("good.yaml", "--config good.yaml snapshot list", 78, id="the configuration"),
         pytest.param("etcd.db", "snapshot status etcd.db", 66, id="a snapshot"),
@@ -197,18 +203,18 @@ def test_members_that_refuse_connections_are_named_with_their_reasons(cli: Comma
         pytest.param("store", "upgrade check --to 3.6 --from store/member/snap/db", 3, id="a data directory"),
     ],
 )
-def test_missing_rights_are_said_with_their_file(cli: CommandLine, locked: str, words: str, status: int) -> None:
-    as_a_user = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
-    command = [*as_a_user, sys.executable, "-m", "etcd_dr.cli", *words.split()]
-    Path(locked).chmod(0)
+def test_permission_error_includes_the_path(cli: CommandLine, unreadable: str, command_line: str, status: int) -> None:
+    drop_privileges = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
+    command = [*drop_privileges, sys.executable, "-m", "etcd_dr.cli", *command_line.split()]
+    Path(unreadable).chmod(0)
 
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
 
-    Path(locked).chmod(0o700)
-    assert_is_clear(Done(done.returncode, done.stdout, done.stderr), status=status, says=locked)
+    Path(unreadable).chmod(0o700)
+    assert_clear_error(Done(result.returncode, result.stdout, result.stderr), status=status, message=unreadable)
 
 
-def test_import_warns_if_the_prefix_has_no_files(cli):
+def test_import_warns_if_the_prefix_has_no_files(cli: CommandLine) -> None:
     result = cli("snapshot", "import", "--object", "misspelled/", "--no-encryption", "--store", cli.store)
 
     assert result.status == 0

@@ -86,7 +86,8 @@ def test_unpin_removes_a_pin_that_is_copied_back_between_two_deletions(
 
     result = cluster.snapshot("unpin", snapshot, "--yes")
 
-    assert (result.status, pinned_stores(cluster, snapshot)) == (0, [])
+    assert result.status == 0
+    assert pinned_stores(cluster, snapshot) == []
 
 
 def test_prune_applies_each_stores_policy_after_one_confirmation(cluster: CopiedCluster) -> None:
@@ -98,7 +99,8 @@ def test_prune_applies_each_stores_policy_after_one_confirmation(cluster: Copied
     assert "remains in offsite" in cluster.snapshot("prune", "--dry-run").out
     result = cluster.snapshot("prune", "--yes", "-o", "json")
 
-    assert (cluster.ids("main"), cluster.ids("offsite")) == ({newest}, {middle, newest})
+    assert cluster.ids("main") == {newest}
+    assert cluster.ids("offsite") == {middle, newest}
     assert result.document["stores"][0]["remaining_copies"] == [
         {"id": oldest, "stores": []},
         {"id": middle, "stores": ["offsite"]},
@@ -127,7 +129,8 @@ def test_a_pin_in_another_store_prevents_deletion(cluster: CopiedCluster, flags:
     pruned = cluster.snapshot("prune", "--yes", *flags)
     deleted = cluster.snapshot("delete", pinned, "--yes", *flags)
 
-    assert (pruned.status, deleted.status) == (0, UsageError.exit_status)
+    assert pruned.status == 0
+    assert deleted.status == UsageError.exit_status
     assert pinned in cluster.ids("main")
 
 
@@ -141,7 +144,8 @@ def test_prune_fails_but_continues_if_a_copy_belongs_to_another_cluster(cluster:
     result = cluster.snapshot("prune", "--yes")
 
     assert result.status == ForeignCluster.exit_status
-    assert (cluster.ids("main"), cluster.ids("offsite")) == ({newer}, {older, newer})
+    assert cluster.ids("main") == {newer}
+    assert cluster.ids("offsite") == {older, newer}
 
 
 def test_a_deletion_is_neither_propagated_nor_undone(cluster: CopiedCluster) -> None:

@@ -71,7 +71,8 @@ def test_save_fails_if_all_stores_are_unusable(cluster: CopiedCluster) -> None:
     with cluster.unmounted("main"), cluster.unmounted("offsite"):
         result = cluster.snapshot("save")
 
-    assert (result.status, result.out) == (StoreMisconfigured.exit_status, "")
+    assert result.status == StoreMisconfigured.exit_status
+    assert result.out == ""
 
 
 def test_save_does_not_bypass_the_ownership_check_through_a_copy(cluster: CopiedCluster, tmp_path: Path) -> None:
@@ -81,7 +82,8 @@ def test_save_does_not_bypass_the_ownership_check_through_a_copy(cluster: Copied
 
     result = cluster.snapshot("save", "-o", "json")
 
-    assert (result.error["code"], cluster.ids("offsite")) == (ForeignCluster.code, set())
+    assert result.error["code"] == ForeignCluster.code
+    assert cluster.ids("offsite") == set()
 
 
 def test_copies_are_uploaded_concurrently_after_the_commit(
@@ -129,7 +131,8 @@ def test_save_to_a_file_or_a_selected_store_copies_nothing(cluster: CopiedCluste
     result = cluster.snapshot("save", "--store", "offsite", "-o", "json")
 
     assert "stores" not in result.document
-    assert (cluster.ids("main"), len(cluster.ids("offsite"))) == (set(), 1)
+    assert cluster.ids("main") == set()
+    assert len(cluster.ids("offsite")) == 1
 
 
 @pytest.mark.parametrize(("flags", "copies"), [((), 1), (("--no-copy",), 0)])
@@ -140,7 +143,8 @@ def test_import_copies_the_snapshot(
 
     result = cluster.snapshot("import", tmp_path / "old.db", "--taken-at", "2026-01-01", *flags)
 
-    assert (result.status, len(cluster.ids("offsite"))) == (0, copies)
+    assert result.status == 0
+    assert len(cluster.ids("offsite")) == copies
 
 
 def test_sign_reaches_the_copies_but_does_not_sign_unreviewed_snapshots(cluster: CopiedCluster, tmp_path: Path) -> None:

@@ -31,7 +31,8 @@ def test_verifies_each_store_but_decodes_only_once(cluster: CopiedCluster, monke
     result = cluster.snapshot("verify", "--level", "intact", "--identity", cluster.identity_file, "-o", "json")
 
     levels = [[proof["level"] for proof in store["verified"][0]["proofs"]] for store in result.document["stores"]]
-    assert (result.status, decode.call_count) == (0, 1)
+    assert result.status == 0
+    assert decode.call_count == 1
     assert levels == [["stored", "intact"]] * 2
 
 
@@ -65,7 +66,8 @@ def test_the_suggested_command_repairs_the_damage(
     damaged = cluster.snapshot("verify", *flags)
     repaired = cluster.snapshot(*shlex.split(damaged.out.splitlines()[-1])[2:])
 
-    assert (damaged.status, repaired.status) == (1, 0)
+    assert damaged.status == 1
+    assert repaired.status == 0
     assert path.read_bytes() == original
     assert "DAMAGED" not in cluster.snapshot("list", "--store", store).out
 
@@ -78,7 +80,8 @@ def test_repair_replaces_a_missing_object(cluster: CopiedCluster, name: str) -> 
 
     result = cluster.snapshot("verify", "--repair")
 
-    assert (result.status, path.read_bytes()) == (0, original)
+    assert result.status == 0
+    assert path.read_bytes() == original
 
 
 def test_finds_and_repairs_a_damaged_segment_in_a_copy(cluster: CopiedCluster, tmp_path: Path) -> None:
@@ -90,7 +93,8 @@ def test_finds_and_repairs_a_damaged_segment_in_a_copy(cluster: CopiedCluster, t
     damaged = cluster.snapshot("verify")
     repaired = cluster.snapshot("verify", "--repair", "--identity", cluster.identity_file, "-o", "json")
 
-    assert (damaged.status, repaired.status) == (1, 0)
+    assert damaged.status == 1
+    assert repaired.status == 0
     assert repaired.document["verified"][0]["changes"]["result"] == "passed"
     assert (tmp_path / "offsite" / segment).read_bytes() == (tmp_path / "main" / segment).read_bytes()
 
@@ -113,7 +117,8 @@ def test_an_unusable_store_fails_the_command_but_a_lagging_store_does_not(cluste
     with cluster.unmounted("offsite"):
         unusable = cluster.snapshot("verify")
 
-    assert (lagging.status, unusable.status) == (0, StoreMisconfigured.exit_status)
+    assert lagging.status == 0
+    assert unusable.status == StoreMisconfigured.exit_status
 
 
 @pytest.mark.parametrize("arguments", [("--store", "spare"), ("--no-record",), ("./etcd.db",)])

@@ -47,7 +47,8 @@ def test_dry_run_reports_the_work_and_writes_nothing(cluster: CopiedCluster, tmp
 
     planned = cluster.snapshot("copy", "--to", "spare", "--dry-run", "-o", "json").document["destination"]
 
-    assert (planned["copied"], planned["segments"]) == ([snapshot], 1)
+    assert planned["copied"] == [snapshot]
+    assert planned["segments"] == 1
     assert list((tmp_path / "spare").iterdir()) == []
 
 
@@ -59,7 +60,9 @@ def test_resumes_without_transferring_complete_objects_again(cluster: CopiedClus
 
     resumed = cluster.snapshot("copy", "--to", "spare", "-o", "json").document["destination"]
 
-    assert (resumed["copied"], resumed["already_present"], resumed["size_bytes"]) == ([interrupted], 1, 0)
+    assert resumed["copied"] == [interrupted]
+    assert resumed["already_present"] == 1
+    assert resumed["size_bytes"] == 0
 
 
 def test_copies_only_the_specified_snapshot(cluster: CopiedCluster) -> None:
@@ -68,7 +71,8 @@ def test_copies_only_the_specified_snapshot(cluster: CopiedCluster) -> None:
 
     result = cluster.snapshot("copy", "latest", "--to", "spare")
 
-    assert (result.status, cluster.ids("spare")) == (0, {newest})
+    assert result.status == 0
+    assert cluster.ids("spare") == {newest}
 
 
 @pytest.mark.parametrize("source", [(), ("--store", "main")])
@@ -125,7 +129,8 @@ def test_reports_an_unsigned_snapshot_that_the_main_store_does_not_accept(
 
     result = cluster.snapshot("copy", "--to", "main")
 
-    assert (result.status, cluster.ids("main")) == (SnapshotNotVouched.exit_status, set())
+    assert result.status == SnapshotNotVouched.exit_status
+    assert cluster.ids("main") == set()
 
 
 @pytest.mark.parametrize("destination", ["main", "{}/main", "file://{}/main/", "{}/link", "{}/main/v1/prod"])

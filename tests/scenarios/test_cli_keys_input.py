@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from builders.command_line import CommandLine
@@ -10,11 +12,11 @@ from fakes.etcd_history import EtcdHistory
 
 
 @pytest.fixture
-def cli(tmp_path) -> CommandLine:
+def cli(tmp_path: Path) -> CommandLine:
     return CommandLine(tmp_path)
 
 
-def test_other_rows_are_not_padded_to_a_very_long_key(cli, tmp_path):
+def test_other_rows_are_not_padded_to_a_very_long_key(cli: CommandLine, tmp_path: Path) -> None:
     long_key = "/long/" + "x" * 20_000
     history = EtcdHistory()
     history.transact([(long_key.encode(), b""), (b"/short", b"")])
@@ -28,20 +30,23 @@ def test_other_rows_are_not_padded_to_a_very_long_key(cli, tmp_path):
     assert len(short_row) < 300
 
 
-def test_empty_source_does_not_select_the_default_source(cli):
+def test_empty_source_does_not_select_the_default_source(cli: CommandLine) -> None:
     result = cli("keys", "list", "--all", "--from", "", "--store", cli.store, "-o", "json")
 
-    assert (result.status, result.error["subject"]) == (64, "--from")
+    assert result.status == 64
+    assert result.error["subject"] == "--from"
 
 
-def test_objects_commands_accept_an_empty_source_as_the_default(cli):
+def test_objects_commands_accept_an_empty_source_as_the_default(cli: CommandLine) -> None:
     arguments = ("objects", "list", "--store", cli.store, "-o", "json")
 
     assert cli(*arguments, "--from", "").error == cli(*arguments).error
 
 
 @pytest.mark.parametrize(("flags", "is_suggested"), [((), True), (("--from", "latest"), False)])
-def test_running_cluster_is_suggested_only_if_the_default_source_fails(cli, flags, is_suggested):
+def test_running_cluster_is_suggested_only_if_the_default_source_fails(
+    cli: CommandLine, flags: tuple[str, ...], is_suggested: bool
+) -> None:
     result = cli("keys", "get", "/app/config", "--store", cli.store, *flags)
 
     assert result.status == 66
@@ -49,7 +54,7 @@ def test_running_cluster_is_suggested_only_if_the_default_source_fails(cli, flag
 
 
 @pytest.mark.parametrize("query", ["restore keys", "undelete keys", "etcdctl del", "accidentally deleted prefix"])
-def test_manual_search_finds_the_how_to_page(cli, query):
+def test_manual_search_finds_the_how_to_page(cli: CommandLine, query: str) -> None:
     result = cli("docs", *query.split())
 
     assert "Restore deleted or changed keys" in "".join(result.out.splitlines()[:3])

@@ -34,7 +34,7 @@ def save(history: EtcdHistory, name: str) -> None:
 
 
 @pytest.fixture
-def cli(tmp_path, monkeypatch) -> CommandLine:
+def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
     """A command line in a directory with old.db, and with new.db, in which keys were changed and deleted."""
     monkeypatch.chdir(tmp_path)
     history = EtcdHistory()
@@ -56,7 +56,7 @@ def print_value_only(key: str, stdout: io.BytesIO) -> tuple[int, bytes, str]:
     return status, stdout.getvalue(), stderr.getvalue()
 
 
-def test_list_names_the_source_and_shows_only_the_prefix(cli):
+def test_list_names_the_source_and_shows_only_the_prefix(cli: CommandLine) -> None:
     result = cli("keys", "list", "--prefix", "/app/", "--from", "new.db")
 
     headline, _, *rows = result.out.splitlines()
@@ -68,7 +68,7 @@ def test_list_names_the_source_and_shows_only_the_prefix(cli):
     ]
 
 
-def test_long_listing_is_one_valid_json_document(cli):
+def test_long_listing_is_one_valid_json_document(cli: CommandLine) -> None:
     keys = [b"/many/%03d" % number for number in range(100)]
     history = EtcdHistory()
     history.transact([(key, b"") for key in keys])
@@ -83,7 +83,7 @@ def test_long_listing_is_one_valid_json_document(cli):
 @pytest.mark.parametrize(
     "command", ["list --all", "list --all --deleted", "history /app/config", "diff --all --at-revision 3"]
 )
-def test_values_are_printed_only_on_request(cli, command, output):
+def test_values_are_printed_only_on_request(cli: CommandLine, command: str, output: str) -> None:
     arguments = ["keys", *command.split(), "--from", "new.db", "-o", output]
     secret = (SECRET if output == "table" else b64encode(SECRET)).decode()
 
@@ -110,7 +110,7 @@ def test_values_are_printed_only_on_request(cli, command, output):
         "diff --from new.db --to new.db",
     ],
 )
-def test_binary_data_is_escaped_in_results_errors_and_hints(cli, command):
+def test_binary_data_is_escaped_in_results_errors_and_hints(cli: CommandLine, command: str) -> None:
     result = cli("keys", *command.split(), BINARY_KEY.decode(errors="surrogateescape"))
 
     text = result.out + result.err
@@ -118,10 +118,12 @@ def test_binary_data_is_escaped_in_results_errors_and_hints(cli, command):
     assert text.replace("\n", "").isprintable()
 
 
-def test_get_encodes_the_key_and_value_in_base64(cli):
+def test_get_encodes_the_key_and_value_in_base64(cli: CommandLine) -> None:
     [kv] = cli("keys", "get", ESCAPED_KEY, "--escaped", "--from", "old.db", "-o", "json").document["kvs"]
 
-    assert (b64decode(kv["key"]), b64decode(kv["value"]), kv["mod_revision"]) == (BINARY_KEY, BINARY_VALUE, 3)
+    assert b64decode(kv["key"]) == BINARY_KEY
+    assert b64decode(kv["value"]) == BINARY_VALUE
+    assert kv["mod_revision"] == 3
 
 
 @pytest.mark.usefixtures("cli")
@@ -130,17 +132,19 @@ def test_get_encodes_the_key_and_value_in_base64(cli):
     [(ESCAPED_KEY, io.BytesIO, BINARY_VALUE), ("/app/config", Terminal, SECRET)],
     ids=["pipe", "terminal"],
 )
-def test_print_value_only_writes_the_exact_bytes(key, stdout, value):
+def test_print_value_only_writes_the_exact_bytes(key, stdout, value) -> None:
     status, written, _ = print_value_only(key, stdout())
 
-    assert (status, written) == (0, value)
+    assert status == 0
+    assert written == value
 
 
 @pytest.mark.usefixtures("cli")
-def test_print_value_only_does_not_send_control_sequences_to_a_terminal():
+def test_print_value_only_does_not_send_control_sequences_to_a_terminal() -> None:
     status, written, error = print_value_only(ESCAPED_KEY, Terminal())
 
-    assert (status, written) == (64, b"")
+    assert status == 64
+    assert written == b""
     assert "--print-value-only > value.bin" in error
 
 
@@ -153,7 +157,7 @@ def test_print_value_only_does_not_send_control_sequences_to_a_terminal():
         "diff --from old.db --to new.db",
     ],
 )
-def test_prefix_given_as_a_key_gets_a_command_that_lists_the_prefix(cli, command):
+def test_prefix_given_as_a_key_gets_a_command_that_lists_the_prefix(cli: CommandLine, command: str) -> None:
     error = cli("keys", *command.split(), "/app/routes/", "-o", "json").error
 
     [suggestion] = hint_commands(error["next_step"])
@@ -161,13 +165,13 @@ def test_prefix_given_as_a_key_gets_a_command_that_lists_the_prefix(cli, command
     assert cli(*shlex.split(suggestion)[1:], "-o", "json").document["count"] == 2
 
 
-def test_get_of_a_deleted_key_points_to_its_history(cli):
+def test_get_of_a_deleted_key_points_to_its_history(cli: CommandLine) -> None:
     error = cli("keys", "get", "/app/routes/1", "--from", "new.db", "-o", "json").error
 
     assert hint_commands(error["next_step"]) == ["etcd-dr keys history /app/routes/1 --from new.db"]
 
 
-def test_each_deletion_gets_a_restore_command_for_its_own_keys(cli):
+def test_each_deletion_gets_a_restore_command_for_its_own_keys(cli: CommandLine) -> None:
     arguments = ["keys", "list", "--all", "--deleted", "--from", "new.db"]
 
     document = cli(*arguments, "-o", "json").document
@@ -180,7 +184,7 @@ def test_each_deletion_gets_a_restore_command_for_its_own_keys(cli):
     assert routes in cli(*arguments).out
 
 
-def test_large_deletion_is_not_hidden_by_many_later_ones(cli):
+def test_large_deletion_is_not_hidden_by_many_later_ones(cli: CommandLine) -> None:
     history = EtcdHistory()
     keys = [b"/large/%d" % number for number in range(10)]
     history.transact([(key, b"") for key in keys])
@@ -202,7 +206,7 @@ def test_large_deletion_is_not_hidden_by_many_later_ones(cli):
     ("flags", "expected"),
     [([], [("delete", 7), ("put", 2)]), (["--limit", "1"], [("delete", 7)]), (["--at-revision", "6"], [("put", 2)])],
 )
-def test_history_lists_writes_and_deletions_newest_first(cli, flags, expected):
+def test_history_lists_writes_and_deletions_newest_first(cli: CommandLine, flags: tuple[str, ...], expected) -> None:
     document = cli("keys", "history", "/app/routes/1", "--from", "new.db", *flags, "-o", "json").document
 
     assert [(event["type"], event["kv"]["mod_revision"]) for event in document["events"]] == expected
@@ -210,20 +214,20 @@ def test_history_lists_writes_and_deletions_newest_first(cli, flags, expected):
 
 
 @pytest.mark.parametrize("sources", ["--from old.db --to new.db", f"--from new.db --at-revision {BEFORE_CHANGES}"])
-def test_diff_works_without_etcd(cli, sources):
+def test_diff_works_without_etcd(cli: CommandLine, sources: str) -> None:
     document = cli("keys", "diff", "--prefix", "/app/", *sources.split(), "-o", "json").document
 
     assert document["counts"] == {"created": 1, "changed": 1, "deleted": 2, "unchanged": 1}
     assert [entry["state"] for entry in document["differences"]] == ["changed", "created", "deleted", "deleted"]
 
 
-def test_diff_of_a_single_key_prints_a_line_diff(cli):
+def test_diff_of_a_single_key_prints_a_line_diff(cli: CommandLine) -> None:
     result = cli("keys", "diff", "/app/config", "--from", "old.db", "--to", "new.db")
 
     assert "\n password: hunter2\n+port: 80\n" in result.out
 
 
-def test_diff_of_one_file_without_etcd_explains_how_to_compare(cli):
+def test_diff_of_one_file_without_etcd_explains_how_to_compare(cli: CommandLine) -> None:
     result = cli("keys", "diff", "--all", "--from", "old.db")
 
     assert result.status == 64
@@ -233,7 +237,7 @@ def test_diff_of_one_file_without_etcd_explains_how_to_compare(cli):
 @pytest.mark.parametrize(
     "command", ["list", "list --deleted", "show /app/config", "restore -n app --kubeconfig missing.conf"]
 )
-def test_objects_commands_point_to_keys_on_a_plain_etcd(cli, command):
+def test_objects_commands_point_to_keys_on_a_plain_etcd(cli: CommandLine, command: str) -> None:
     result = cli("objects", *command.split(), "--from", "new.db")
 
     assert "etcd-dr keys list" in result.err
@@ -249,7 +253,7 @@ def test_objects_commands_point_to_keys_on_a_plain_etcd(cli, command):
         ("keys diff", "/app/config --at-revision 3"),
     ],
 )
-def test_json_output_has_the_documented_keys(cli, name, arguments):
+def test_json_output_has_the_documented_keys(cli: CommandLine, name: str, arguments: str) -> None:
     result = cli(*name.split(), *arguments.split(), "--from", "new.db", "-o", "json")
 
     assert list(differences(examples()[name], result.document)) == []

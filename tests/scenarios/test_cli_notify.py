@@ -1,4 +1,4 @@
-"""`etcd-dr notify test`: what a person sees who sets up messages. No address is ever in it."""
+"""`etcd-dr notify test`, which must never print a webhook URL."""
 
 from __future__ import annotations
 
@@ -12,35 +12,43 @@ from real.peers.webhook_receiver import WebhookReceiver
 from scenarios.documented_json import differences, examples
 
 
-def notify(directory: Path, receivers: list[dict[str, object]], *words: str) -> Done:
+def notify(directory: Path, receivers: list[dict[str, object]], *arguments: str) -> Done:
     (directory / "etcd-dr.yaml").write_text(yaml.safe_dump({"notifications": receivers}))
-    done = CommandLine(directory)("notify", "test", *words)
-    assert "s3cr3t" not in done.out + done.err
-    return done
+    result = CommandLine(directory)("notify", "test", *arguments)
+    assert "s3cr3t" not in result.out + result.err
+    return result
 
 
-def test_message_arrives_everywhere_or_where_it_is_said_and_a_refusal_is_the_status(tmp_path: Path) -> None:
+def test_sends_to_all_or_selected_receivers_and_fails_if_one_rejects(tmp_path: Path) -> None:
     with WebhookReceiver(200, 404) as chat, WebhookReceiver() as program:
         (tmp_path / "url").write_text(chat.url)
-        both = [
+        receivers = [
             {"name": "one", "url_file": str(tmp_path / "url")},
             {"name": "two", "format": "generic", "url": program.url},
         ]
-        asked = ("", "-o json", "two", "three -o json")
 
-        done, refused, named, unknown = (notify(tmp_path, both, *words.split()) for words in asked)
+        delivered = notify(tmp_path, receivers)
+        rejected = notify(tmp_path, receivers, "-o", "json")
+        selected = notify(tmp_path, receivers, "two")
+        unknown = notify(tmp_path, receivers, "three", "-o", "json")
 
-    assert [each.status for each in (done, refused, named, unknown)] == [0, NotificationRefused.exit_status, 0, 64]
-    assert ["no action is required" in posted.body["text"] for posted in chat.posted] == [True] * 2
-    assert [posted.body["status"] for posted in program.posted] == ["test"] * 3
-    assert [row["is_delivered"] for row in refused.document["receivers"]] == [False, True]
-    assert list(differences(examples()["notify test"], refused.document)) == []
+    assert delivered.status == selected.status == 0
+    assert ["no action is required" in request.body["text"] for request in chat.posted] == [True] * 2
+    assert [request.body["status"] for request in program.posted] == ["test"] * 3
+    assert rejected.status == NotificationRefused.exit_status
+    assert [receiver["is_delivered"] for receiver in rejected.document["receivers"]] == [False, True]
+    assert list(differences(examples()["notify test"], rejected.document)) == []
+    assert unknown.status == 64
     assert "one, two" in unknown.error["next_step"]
 
 
-def test_nobody_to_tell_and_a_wrong_receiver_are_mistakes_of_the_configuration(tmp_path: Path) -> None:
+def test_missing_or_invalid_receiver_is_a_configuration_error(tmp_path: Path) -> None:
     with WebhookReceiver() as chat:
-        more = ({"url_file": "/run/url"}, {"url": "s3cr3t"}, {"clusters": ["gone"]}, {"format": "pager"})
-        wrong = [[], [{"name": "x"}], *([{"name": "x", "url": chat.url} | each] for each in more)]
+        valid = {"name": "x", "url": chat.url}
 
-        assert [notify(tmp_path, receivers).status for receivers in wrong] == [78] * 6
+        assert notify(tmp_path, []).status == 78
+        assert notify(tmp_path, [{"name": "x"}]).status == 78
+        assert notify(tmp_path, [valid | {"url_file": "/run/url"}]).status == 78
+        assert notify(tmp_path, [valid | {"url": "s3cr3t"}]).status == 78
+        assert notify(tmp_path, [valid | {"clusters": ["undefined"]}]).status == 78
+        assert notify(tmp_path, [valid | {"format": "pager"}]).status == 78

@@ -1,4 +1,4 @@
-"""A store with one snapshot: the ways to name it, where the snapshot lands, what else lies there, and the JSON keys."""
+"""Store URLs, output destinations, unexpected files and JSON keys, tested on a store with one snapshot."""
 
 from __future__ import annotations
 
@@ -38,30 +38,31 @@ def manifest(cli: CommandLine) -> Path:
     return file
 
 
-def listed(cli: CommandLine, *words: object) -> dict[str, Any]:
-    done = cli("snapshot", "list", *words, "-o", "json")
-    assert done.status == 0, done.err
-    return done.document
+def list_snapshots(cli: CommandLine, *arguments: object) -> dict[str, Any]:
+    result = cli("snapshot", "list", *arguments, "-o", "json")
+    assert result.status == 0, result.err
+    return result.document
 
 
-def fetch(cli: CommandLine, *words: str) -> tuple[int, bytes, str]:
-    out, err = io.TextIOWrapper(io.BytesIO(), encoding="utf-8"), Stream()
-    status = run(["snapshot", "fetch", "--store", cli.store, *words], Process({}, Stream(), out, err, ()))
+def fetch(cli: CommandLine, *arguments: str) -> tuple[int, bytes, str]:
+    out = io.TextIOWrapper(io.BytesIO(), encoding="utf-8")
+    err = Stream()
+    status = run(["snapshot", "fetch", "--store", cli.store, *arguments], Process({}, Stream(), out, err, ()))
     return status, out.detach().getvalue(), err.getvalue()
 
 
-@pytest.mark.parametrize("words", [("--to", "-"), ("--to", "/dev/stdout"), ("--to", "-", "-o", "json")])
-def test_fetch_to_standard_output_writes_the_bytes_alone(cli: CommandLine, words: tuple[str, ...]) -> None:
-    """What belongs to people goes to standard error, and no file named - appears."""
-    status, out, err = fetch(cli, *words)
+@pytest.mark.parametrize("arguments", [("--to", "-"), ("--to", "/dev/stdout"), ("--to", "-", "-o", "json")])
+def test_fetch_to_stdout_writes_only_the_snapshot(cli: CommandLine, arguments: tuple[str, ...]) -> None:
+    status, out, err = fetch(cli, *arguments)
 
-    assert (status, out) == (0, SNAPSHOT)
+    assert status == 0
+    assert out == SNAPSHOT
     assert "sha256:" in err
     assert not Path("-").exists()
 
 
-def test_damaged_snapshot_on_standard_output_lacks_its_end(cli: CommandLine, manifest: Path) -> None:
-    """What was written cannot be taken back, so a reader must not take it for whole."""
+def test_fetch_to_stdout_withholds_the_end_of_a_damaged_snapshot(cli: CommandLine, manifest: Path) -> None:
+    """Output cannot be retracted, so the reader must not receive a file that appears complete."""
     digest = hashlib.sha256(SNAPSHOT).hexdigest()
     manifest.write_text(manifest.read_text().replace(digest, "0" * 64))
 
@@ -72,151 +73,174 @@ def test_damaged_snapshot_on_standard_output_lacks_its_end(cli: CommandLine, man
     assert SNAPSHOT.startswith(out)
 
 
-def test_snapshot_is_never_written_to_a_terminal_or_over_a_device(cli: CommandLine) -> None:
-    """It is binary, and holds every Secret; and a device would be replaced by a file."""
+def test_does_not_write_a_snapshot_to_a_terminal_or_device(cli: CommandLine) -> None:
+    """A snapshot is binary and contains every Secret. A device would be replaced by a regular file."""
     process = Process(cli.environment, Stream(), Stream(is_terminal=True), Stream(), ())
 
-    assert (run(["snapshot", "fetch", "--to", "-"], process), process.stdout.getvalue()) == (64, "")
+    assert run(["snapshot", "fetch", "--to", "-"], process) == 64
+    assert process.stdout.getvalue() == ""
     assert cli("snapshot", "fetch", "--store", cli.store, "--to", "/dev/null", "--overwrite").status == 64
     for file in ("-", "/dev/null"):
-        done = cli("snapshot", "save", file, "--overwrite", "--endpoints", "http://127.0.0.1:1")
-        assert (done.status, "--to -" in done.err) == (64, True), done.err
+        result = cli("snapshot", "save", file, "--overwrite", "--endpoints", "http://127.0.0.1:1")
+        assert result.status == 64, result.err
+        assert "--to -" in result.err
     assert not Path("-").exists()
 
 
-def test_store_as_it_is_printed_is_taken(cli: CommandLine) -> None:
-    """A list, a new snapshot and an empty store: all lead back to the place that was printed."""
-    printed = listed(cli)["store"]
+def test_accepts_the_store_url_that_it_prints(cli: CommandLine) -> None:
+    printed = list_snapshots(cli)["store"]
 
-    again = listed(cli, "--store", printed)
-    taken = cli("snapshot", "import", "etcd.db", "--store", printed, "--no-encryption", "-o", "json")
+    listing = list_snapshots(cli, "--store", printed)
+    imported = cli("snapshot", "import", "etcd.db", "--store", printed, "--no-encryption", "-o", "json")
     other = cli("snapshot", "list", "--store", printed, "--cluster", "lab")
 
-    assert (again["store"], again["cluster"], len(again["snapshots"])) == (printed, "prod", 1)
-    assert not taken.document["imported"][0]["is_new"]
+    assert listing["store"] == printed
+    assert listing["cluster"] == "prod"
+    assert len(listing["snapshots"]) == 1
+    assert not imported.document["imported"][0]["is_new"]
     assert [path.name for path in (cli.directory / "store" / "v1").iterdir()] == ["prod"]
-    assert (other.status, "URL points to cluster prod" in other.err) == (64, True)
-    assert again["elsewhere"] == [], "a list that has snapshots looks nowhere else"
+    assert other.status == 64
+    assert "URL points to cluster prod" in other.err
+    assert listing["elsewhere"] == [], "other prefixes are searched only if the listing is empty"
 
 
-def test_store_that_can_be_read_in_two_ways_is_refused_only_where_it_is_opened(cli: CommandLine) -> None:
-    """A variable that was set for another directory does not keep other commands from answering."""
-    done = cli("snapshot", "list", "--store", "backups")
+def test_ambiguous_store_fails_only_commands_that_open_it(cli: CommandLine) -> None:
+    """ETCD_DR_STORE may have been set for another working directory."""
+    result = cli("snapshot", "list", "--store", "backups")
     members = cli("members", environment={"ETCD_DR_STORE": "backups"})
 
-    assert (done.status, "./backups" in done.err, "s3://backups" in done.err) == (78, True, True)
-    assert ("--endpoints" in members.err, "backups" in members.err) == (True, False)
+    assert result.status == 78
+    assert "./backups" in result.err
+    assert "s3://backups" in result.err
+    assert "--endpoints" in members.err
+    assert "backups" not in members.err
 
 
-@pytest.mark.parametrize("place", [".", "store", "store/v1", "store/new"])
-def test_list_that_is_empty_names_clusters_nearby_with_a_command_that_lists_them(cli: CommandLine, place: str) -> None:
-    """A forgotten or doubled part of the prefix, or another cluster's name, must not look like a lost backup."""
+@pytest.mark.parametrize("path", [".", "store", "store/v1", "store/new"])
+def test_empty_listing_suggests_clusters_under_nearby_prefixes(cli: CommandLine, path: str) -> None:
+    """A mistake in the prefix or the cluster name must not give the impression that the backups are lost."""
     (cli.directory / "store" / "new").mkdir()
 
-    done = cli("snapshot", "list", "--store", cli.directory / place, "--cluster", "lab")
-    document = cli("snapshot", "list", "--store", cli.directory / place, "--cluster", "lab", "-o", "json").document
-    empty, _, command = done.out.splitlines()
-    [_, *words] = shlex.split(command)
+    result = cli("snapshot", "list", "--store", cli.directory / path, "--cluster", "lab")
+    document = cli("snapshot", "list", "--store", cli.directory / path, "--cluster", "lab", "-o", "json").document
+    empty, _, command = result.out.splitlines()
+    [_, *arguments] = shlex.split(command)
 
     assert empty.startswith("no snapshots found for cluster lab in ")
-    assert len(cli(*words, "-o", "json").document["snapshots"]) == 1
+    assert len(cli(*arguments, "-o", "json").document["snapshots"]) == 1
     assert document["elsewhere"] == [{"cluster": "prod", "store": f"file://{cli.store}/v1/prod/"}]
 
 
-def test_other_clusters_of_a_configured_store_are_listed_with_its_settings(cli: CommandLine) -> None:
-    """The file knows one cluster, and its store holds another."""
+def test_suggestion_for_another_cluster_keeps_the_configuration_file(cli: CommandLine) -> None:
+    """The file configures cluster lab with a misspelled prefix, and the store contains cluster prod."""
     (cli.directory / "bucket" / "etcd").mkdir(parents=True)
     (cli.directory / "store" / "v1").rename(cli.directory / "bucket" / "etcd" / "v1")
-    cli, config = CommandLine(cli.directory), cli.directory / "lab.yaml"
+    cli = CommandLine(cli.directory)
+    config = cli.directory / "lab.yaml"
     config.write_text(
         "clusters: [{name: lab, store: here, etcd: {endpoints: ['http://127.0.0.1:1']}}]\n"
         f"stores: [{{name: here, prefix: ectd, directory: {{path: {cli.directory}/bucket}}}}]\n"
     )
 
     _, _, command = cli("--config", config, "snapshot", "list").out.splitlines()
-    [_, *words] = shlex.split(command)
+    [_, *arguments] = shlex.split(command)
 
-    assert "--config" in words
-    assert len(cli(*words, "-o", "json").document["snapshots"]) == 1
+    assert "--config" in arguments
+    assert len(cli(*arguments, "-o", "json").document["snapshots"]) == 1
 
 
-def test_existing_file_is_not_replaced_unless_asked(cli: CommandLine) -> None:
-    """Somebody's last copy may have that name."""
+def test_fetch_replaces_a_file_only_with_overwrite(cli: CommandLine) -> None:
+    """The file may be the user's last copy of the data."""
     Path("mine.db").write_text("precious")
 
-    refused = cli("snapshot", "fetch", "--to", "mine.db")
+    rejected = cli("snapshot", "fetch", "--to", "mine.db")
 
-    assert (refused.status, refused.out, "exists" in refused.err) == (73, "", True)
+    assert rejected.status == 73
+    assert rejected.out == ""
+    assert "exists" in rejected.err
     assert Path("mine.db").read_text() == "precious"
     assert cli("snapshot", "fetch", "--to", "mine.db", "--overwrite").status == 0
 
 
-def test_snapshot_without_the_table_of_what_fills_it_says_how_to_get_it(cli: CommandLine, manifest: Path) -> None:
-    shown, usage = cli("snapshot", "show"), cli("snapshot", "show", "-o", "json").document["usage"]
+def test_show_suggests_a_command_if_the_manifest_has_no_usage_table(cli: CommandLine, manifest: Path) -> None:
+    shown = cli("snapshot", "show")
+    usage = cli("snapshot", "show", "-o", "json").document["usage"]
     manifest.write_text(json.dumps({k: v for k, v in json.loads(manifest.read_text()).items() if k != "usage"}))
 
     older = cli("snapshot", "show").out
     command = older.partition("Calculate it now:\n")[2].splitlines()[0].strip().removeprefix("etcd-dr ")
 
-    assert ("OLD REVISIONS" in shown.out, "OLD REVISIONS" in older) == (True, False)
+    assert "OLD REVISIONS" in shown.out
+    assert "OLD REVISIONS" not in older
     assert cli(*command.split(), "-o", "json").document["status"]["usage"] == usage
 
 
-def test_manifest_that_cannot_be_read_is_named_and_left_alone(cli: CommandLine, manifest: Path) -> None:
-    """That of a newer version, or whatever somebody put there."""
+def test_reports_an_unreadable_manifest(cli: CommandLine, manifest: Path) -> None:
+    """The manifest may come from a newer release, or may be arbitrary data."""
     name = manifest.parent.name
     manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"version": 2}))
 
     shown = cli("snapshot", "show", name)
 
-    assert (shown.status, shown.out, name in shown.err) == (65, "", True)
-    assert [each["name"] for each in listed(cli)["unreadable"]] == [name]
+    assert shown.status == 65
+    assert shown.out == ""
+    assert name in shown.err
+    assert [entry["name"] for entry in list_snapshots(cli)["unreadable"]] == [name]
     assert cli("snapshot", "verify", "--all").status in (1, 65, 66)
     for body in ("", "{", "[]", "null", '{"version": "1"}', '{"version": 1}', "[" * 100_000):
         manifest.write_text(body)
-        done = cli("snapshot", "list")
-        assert (done.status, f"unreadable: {name}" in done.out) == (0, True)
+        result = cli("snapshot", "list")
+        assert result.status == 0
+        assert f"unreadable: {name}" in result.out
 
 
-def test_files_of_others_are_no_clusters_and_cannot_rewrite_the_terminal(cli: CommandLine) -> None:
+def test_unrelated_files_are_not_clusters_and_their_names_are_escaped(cli: CommandLine) -> None:
     for name in ("v1/NOT A NAME/x", "v2/lab/x", "readme.txt", "v1/file", "v1/prod/snapshots/\x1b[2Jwell/manifest.json"):
         Path(cli.store, name).parent.mkdir(parents=True, exist_ok=True)
         Path(cli.store, name).write_text("{}")
 
-    done = cli("snapshot", "list", "--store", cli.store, "--cluster", "prod")
+    result = cli("snapshot", "list", "--store", cli.store, "--cluster", "prod")
 
-    assert (done.status, "\x1b" in done.out + done.err, listed(cli)["cluster"]) == (0, False, "prod")
+    assert result.status == 0
+    assert "\x1b" not in result.out + result.err
+    assert list_snapshots(cli)["cluster"] == "prod"
 
 
-ANSWERS = {
-    **dict.fromkeys(("snapshot list", "snapshot show", "snapshot verify", "version", "docs"), ""),
-    "snapshot status": "etcd.db",
-    "snapshot import": "etcd.db --no-encryption",
-    "snapshot fetch": "--to fetched.db",
-    "snapshot pin": "latest --yes",
-    "snapshot prune": "--keep-last 1 --dry-run",
-    "snapshot unpin": "latest --yes",
-    "snapshot delete": "latest --force --dry-run",
-    "report": "--month 2026-01",
+ARGUMENTS_BY_COMMAND = {
+    "snapshot list": [],
+    "snapshot show": [],
+    "snapshot verify": [],
+    "version": [],
+    "docs": [],
+    "snapshot status": ["etcd.db"],
+    "snapshot import": ["etcd.db", "--no-encryption"],
+    "snapshot fetch": ["--to", "fetched.db"],
+    "snapshot pin": ["latest", "--yes"],
+    "snapshot prune": ["--keep-last", "1", "--dry-run"],
+    "snapshot unpin": ["latest", "--yes"],
+    "snapshot delete": ["latest", "--force", "--dry-run"],
+    "report": ["--month", "2026-01"],
 }
 
 
-def test_answers_have_the_documented_keys(cli: CommandLine, manifest: Path) -> None:
-    """Programs are written against docs/reference/json-output.md. A pin and a leftover fill what may be empty."""
-    documented, leftover = examples(), manifest.parent.with_name("20260101T000000Z-0123456789ab")
+def test_json_output_has_the_documented_keys(cli: CommandLine, manifest: Path) -> None:
+    """Scripts rely on docs/reference/json-output.md. The pin and the incomplete upload fill optional fields."""
+    documented = examples()
+    leftover = manifest.parent.with_name("20260101T000000Z-0123456789ab")
     leftover.mkdir()
     (leftover / "data").touch()
     cli("snapshot", "pin", "latest", "--yes")
 
-    for name, words in ANSWERS.items():
-        done = cli(*name.split(), *words.split(), "-o", "json")
-        assert (done.status, list(differences(documented[name], done.document))) == (0, []), name
+    for name, arguments in ARGUMENTS_BY_COMMAND.items():
+        result = cli(*name.split(), *arguments, "-o", "json")
+        assert result.status == 0, name
+        assert list(differences(documented[name], result.document)) == [], name
     error = cli("snapshot", "show", "20260820T030000Z-0123456789ab", "-o", "json").error
     assert list(differences(documented["error"], {"error": error})) == []
     assert list(differences(documented["docs page"], cli("docs", "quorum", "-o", "json").document)) == []
 
 
-def test_every_command_has_its_example() -> None:
+def test_every_command_has_a_documented_example() -> None:
     names = {command.full_name for command in ROOT.runnable_commands()} - {"completion", "demo", "operator"}
     names |= {"keys list --deleted", "keys undo without an ID"}
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,9 @@ UNKNOWN_HOST_KEY = "No ED25519 host key is known and you have requested strict c
 class Workstation:
     """A machine with one snapshot in its store, and an `ssh` that records its arguments and then fails."""
 
-    def __init__(self, directory):
-        self._calls, self._error = directory / "ssh-calls", directory / "ssh-error"
+    def __init__(self, directory: Path) -> None:
+        self._calls = directory / "ssh-calls"
+        self._error = directory / "ssh-error"
         ssh = directory / "bin" / "ssh"
         ssh.parent.mkdir()
         ssh.write_text(
@@ -37,13 +39,13 @@ class Workstation:
         self.edit_manifest(hosts=HOSTS)
 
     @property
-    def ssh_arguments(self):
+    def ssh_arguments(self) -> str:
         return self._calls.read_text()
 
-    def fail_ssh_with(self, message):
+    def fail_ssh_with(self, message: str) -> None:
         self._error.write_text(f"{message}\n")
 
-    def edit_manifest(self, *, hosts, **source):
+    def edit_manifest(self, *, hosts: Sequence[str], **source) -> None:
         [path] = Path(self.cli.store).rglob("manifest.json")
         manifest = json.loads(path.read_text())
         manifest["source"] |= source
@@ -62,26 +64,28 @@ class Workstation:
 
 
 @pytest.fixture
-def workstation(tmp_path, monkeypatch):
+def workstation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Workstation:
     monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
     return Workstation(tmp_path)
 
 
-def test_addresses_from_the_store_are_shown_and_can_be_rejected(workstation):
+def test_addresses_from_the_store_are_shown_and_can_be_rejected(workstation: Workstation) -> None:
     result = workstation.cli("restore", stdin="no\n")
 
-    assert (result.status, workstation.ssh_arguments) == (130, "")
+    assert result.status == 130
+    assert workstation.ssh_arguments == ""
     assert all(host in result.err.partition("Connect to these nodes")[0] for host in HOSTS)
 
 
-def test_yes_does_not_confirm_addresses_from_the_store(workstation):
+def test_yes_does_not_confirm_addresses_from_the_store(workstation: Workstation) -> None:
     result = workstation.cli("restore", "--yes")
 
-    assert (result.status, workstation.ssh_arguments) == (64, "")
+    assert result.status == 64
+    assert workstation.ssh_arguments == ""
     assert "--ssh-node cp1=cp1.invalid --ssh-node cp2=cp2.invalid --ssh-node cp3=cp3.invalid" in result.err
 
 
-def test_flags_replace_the_stored_addresses_and_set_the_login(workstation):
+def test_flags_replace_the_stored_addresses_and_set_the_login(workstation: Workstation) -> None:
     flags = ("--ssh-node", "other.invalid", "--ssh-user", "ops", "--ssh-option", "Port=2222")
 
     result = workstation.cli("restore", "--yes", *flags)
@@ -103,13 +107,16 @@ def test_flags_replace_the_stored_addresses_and_set_the_login(workstation):
         ),
     ],
 )
-def test_failure_that_all_nodes_share_is_reported_once(workstation, ssh_error, expected, unexpected):
+def test_failure_that_all_nodes_share_is_reported_once(
+    workstation: Workstation, ssh_error: str, expected, unexpected: str
+) -> None:
     workstation.fail_ssh_with(ssh_error)
 
     result = workstation.cli("restore", stdin="yes\n")
 
     error = result.err.partition("cannot inspect cp1, cp2, cp3: ")[2]
-    assert (result.status, error.count(expected)) == (77, 1), result.err
+    assert result.status == 77, result.err
+    assert error.count(expected) == 1
     assert unexpected not in error
 
 
@@ -127,27 +134,33 @@ def test_failure_that_all_nodes_share_is_reported_once(workstation, ssh_error, e
         ),
     ],
 )
-def test_other_platforms_get_the_command_to_run_instead(workstation, manifest, command):
+def test_other_platforms_get_the_command_to_run_instead(workstation: Workstation, manifest, command: str) -> None:
     workstation.edit_manifest(**manifest)
 
     result = workstation.cli("restore", "--yes")
 
-    assert (result.status, workstation.ssh_arguments) == (69, "")
+    assert result.status == 69
+    assert workstation.ssh_arguments == ""
     assert command in result.err
 
 
-def test_dry_run_checks_the_store_and_the_key_even_if_no_node_is_accessible(workstation):
+def test_dry_run_checks_the_store_and_the_key_even_if_no_node_is_accessible(workstation: Workstation) -> None:
     result = workstation.cli("restore", "--dry-run", "-o", "json", stdin="yes\n")
 
     results = {check["name"]: check["result"] for check in result.document["checks"]}
-    assert (result.status, results["store"], results["key"], results["nodes"]) == (2, "passed", "passed", "failed")
+    assert result.status == 2
+    assert results["store"] == "passed"
+    assert results["key"] == "passed"
+    assert results["nodes"] == "failed"
     assert list(differences(examples()["restore --dry-run"], result.document)) == []
 
 
 @pytest.mark.parametrize(
     ("flags", "status", "code"), [((), 1, "nodes.not_checked"), (("--ssh-node", "cp1.invalid"), 2, "nodes.no_access")]
 )
-def test_readiness_does_not_promise_a_restore_without_node_access(workstation, flags, status, code):
+def test_readiness_does_not_promise_a_restore_without_node_access(
+    workstation: Workstation, flags: tuple[str, ...], status: int, code: str
+) -> None:
     result = workstation.cli("readiness", *flags)
 
     assert result.status == status, result.out + result.err
@@ -157,17 +170,18 @@ def test_readiness_does_not_promise_a_restore_without_node_access(workstation, f
 @pytest.mark.parametrize(
     "nodes", ["-oProxyCommand=id", "a b", "cp1.invalid,cp1.invalid", "a=cp1.invalid,a=cp2.invalid"]
 )
-def test_invalid_node_is_a_usage_error(workstation, nodes):
+def test_invalid_node_is_a_usage_error(workstation: Workstation, nodes: str) -> None:
     result = workstation.cli("restore", "--yes", f"--ssh-node={nodes}")
 
-    assert (result.status, workstation.ssh_arguments) == (64, "")
+    assert result.status == 64
+    assert workstation.ssh_arguments == ""
     assert "--ssh-node" in result.err
 
 
 @pytest.mark.parametrize(
     ("arguments", "hint"), [("etcd.db", "etcd-dr snapshot import etcd.db"), ("-n shop", "etcd-dr objects restore -n")]
 )
-def test_file_or_namespace_leads_to_the_right_command(tmp_path, arguments, hint):
+def test_file_or_namespace_leads_to_the_right_command(tmp_path: Path, arguments: str, hint: str) -> None:
     result = CommandLine(tmp_path)("restore", *arguments.split())
 
     assert result.status == 64
@@ -175,7 +189,7 @@ def test_file_or_namespace_leads_to_the_right_command(tmp_path, arguments, hint)
 
 
 @pytest.mark.parametrize("command", ["health", "doctor", "members", "recover assess", "restore --dry-run"])
-def test_command_fails_if_nothing_is_configured_or_detected(tmp_path, command):
+def test_command_fails_if_nothing_is_configured_or_detected(tmp_path: Path, command: str) -> None:
     result = CommandLine(tmp_path, {"HOME": str(tmp_path)})(*command.split())
 
     assert result.status != 0

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from pathlib import Path
+
 import pytest
 
-from scenarios.copied_cluster import running_cluster
+from scenarios.copied_cluster import CopiedCluster, running_cluster
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(tmp_path: Path) -> Iterator[CopiedCluster]:
     with running_cluster(tmp_path) as running:
         yield running
 
 
 @pytest.mark.parametrize("command", ["import", "sign", "delete", "undelete"])
-def test_unusable_main_store_suggests_a_copy_that_works(cluster, tmp_path, command):
+def test_unusable_main_store_suggests_a_copy_that_works(cluster: CopiedCluster, tmp_path: Path, command) -> None:
     snapshot = cluster.save()
     file = tmp_path / "snapshot.db"
     assert cluster.snapshot("fetch", snapshot, "--to", file, "--identity", cluster.identity_file).status == 0
@@ -35,7 +38,7 @@ def test_unusable_main_store_suggests_a_copy_that_works(cluster, tmp_path, comma
 
 
 @pytest.mark.parametrize("command", [["sign"], ["delete"], ["delete", "--broken"]])
-def test_snapshot_that_exists_only_in_a_copy_suggests_the_copy(cluster, command):
+def test_snapshot_that_exists_only_in_a_copy_suggests_the_copy(cluster: CopiedCluster, command) -> None:
     snapshot = cluster.save("--store", "offsite")
 
     result = cluster.snapshot(*command, snapshot, "--dry-run")
@@ -44,7 +47,7 @@ def test_snapshot_that_exists_only_in_a_copy_suggests_the_copy(cluster, command)
     assert result.err.count("--store offsite") == 1
 
 
-def test_undelete_points_to_the_copies_that_it_did_not_check(cluster):
+def test_undelete_points_to_the_copies_that_it_did_not_check(cluster: CopiedCluster) -> None:
     cluster.save()
 
     assert "--store offsite" in cluster.snapshot("undelete").err

@@ -1,4 +1,4 @@
-"""Companions from gathering to bringing back; the API server's key files are tried on the Secrets of each snapshot."""
+"""Storing and extracting companion files, and testing EncryptionConfiguration files against a snapshot's Secrets."""
 
 from __future__ import annotations
 
@@ -27,218 +27,244 @@ from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.codec import FakeDecoder, FakeEncoder
 from fakes.sealed_values import encryption_config, seal
 
-KEY = b"-----BEGIN EC PRIVATE KEY-----"
+PRIVATE_KEY = b"-----BEGIN EC PRIVATE KEY-----"
 
 
 @pytest.fixture
 def pki(tmp_path: Path) -> Path:
     directory = tmp_path / "pki"
     directory.mkdir()
-    (directory / "ca.key").write_bytes(KEY)
+    (directory / "ca.key").write_bytes(PRIVATE_KEY)
     (directory / "ca.crt").write_bytes(b"public")
     return directory
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> FakeEnvironment:
+def env(tmp_path: Path) -> FakeEnvironment:
     return FakeEnvironment(tmp_path, keys=100)
 
 
-def take(world: FakeEnvironment, *patterns: object, **settings: bool) -> SnapshotOutcome:
-    order = CompanionRequest(
-        [LocalCompanionSource(list(map(str, patterns)))], CompanionsSection.model_validate(settings)
-    )
-    return take_with(world, companions=order)
+def take_with_companions(
+    env: FakeEnvironment, *paths: Path, required: bool = False, allow_unencrypted: bool = False
+) -> SnapshotOutcome:
+    source = LocalCompanionSource([str(path) for path in paths])
+    settings = CompanionsSection(required=required, allow_unencrypted=allow_unencrypted)
+    return take(env, companions=CompanionRequest([source], settings))
 
 
-def take_with(world: FakeEnvironment, **ports: object) -> SnapshotOutcome:
-    return take_snapshot(
-        TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=replace(world.ports, **ports)
-    )
+def take(
+    env: FakeEnvironment, *, companions: CompanionRequest | None, key_files: KeyFiles | None = None
+) -> SnapshotOutcome:
+    request = TakeSnapshotRequest(reason="on-demand", taken_by="test")
+    return take_snapshot(request, dependencies=replace(env.ports, companions=companions, key_files=key_files))
 
 
-def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world: FakeEnvironment, pki: Path) -> None:
-    """The manifest names them without their content; extracted they are their owner's only, and overwrite nothing."""
-    snapshot = take(world, pki).snapshot
+def test_companion_files_are_encrypted_extracted_and_deleted_with_the_snapshot(env: FakeEnvironment, pki: Path) -> None:
+    """The manifest lists only their names. Extracted files are private and never overwrite existing files."""
+    snapshot = take_with_companions(env, pki).snapshot
     facts = snapshot.manifest.companions
 
-    files = read_companions(world.archive, snapshot.id, facts, decoder=world.decoder)
-    written = extract_companions(files, world.directory / "out", sink=AtomicFileSink())
+    files = read_companions(env.archive, snapshot.id, facts, decoder=env.decoder)
+    written = extract_companions(files, env.directory / "out", sink=AtomicFileSink())
 
     assert [entry.name for entry in facts.files] == [f"local{pki}/ca.crt", f"local{pki}/ca.key"]
-    assert not any(KEY in world.store.body(key) for key in world.store.keys)
-    assert [path.read_bytes() for path in written] == [b"public", KEY]
+    assert not any(PRIVATE_KEY in env.store.body(key) for key in env.store.keys)
+    assert [path.read_bytes() for path in written] == [b"public", PRIVATE_KEY]
     assert {stat.S_IMODE(path.stat().st_mode) for path in written} == {0o600}
     with pytest.raises(UsageError):
         extract_companions(files, pki, sink=AtomicFileSink())
     with pytest.raises(IdentityMissing):
-        read_companions(world.archive, snapshot.id, facts, decoder=FakeDecoder())
-    delete_objects(world.archive, build_removal_record(snapshot, at=world.clock.now(), by="alice", reason=""))
-    assert world.has_left_nothing
+        read_companions(env.archive, snapshot.id, facts, decoder=FakeDecoder())
+    delete_objects(env.archive, build_removal_record(snapshot, at=env.clock.now(), by="alice", reason=""))
+    assert env.has_left_nothing
 
 
-def test_missing_file_is_a_warning_unless_it_is_required(world: FakeEnvironment, pki: Path) -> None:
-    """That is known before the first byte is asked of a member. Else the database is worth having without it."""
+def test_missing_file_is_a_warning_unless_it_is_required(env: FakeEnvironment, pki: Path) -> None:
+    """Required files are checked before a member is contacted.
+
+    Without an optional file, the database is still useful.
+    """
     with pytest.raises(FileUnreadable, match="required"):
-        take(world, pki / "gone", required=True)
-    assert (world.catalog.snapshots, world.cluster.calls) == ((), [])
+        take_with_companions(env, pki / "gone", required=True)
+    assert env.catalog.snapshots == ()
+    assert env.cluster.calls == []
 
-    outcome = take(world, pki / "ca.key", pki / "gone")
+    outcome = take_with_companions(env, pki / "ca.key", pki / "gone")
 
-    assert [each.name for each in outcome.snapshot.manifest.companions.missing] == [f"local{pki}/gone"]
+    assert [file.name for file in outcome.snapshot.manifest.companions.missing] == [f"local{pki}/gone"]
     assert any("gone" in warning for warning in outcome.warnings)
 
 
-def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: FakeEnvironment, pki: Path) -> None:
-    """Whoever reads the store would have the cluster."""
-    world.encoder = FakeEncoder(recipients=())
+def test_storing_companion_files_unencrypted_must_be_allowed_explicitly(env: FakeEnvironment, pki: Path) -> None:
+    """Anyone who can read the store would get the cluster's private keys."""
+    env.encoder = FakeEncoder(recipients=())
 
     with pytest.raises(ConfigError, match="stored unencrypted"):
-        take(world, pki)
-    assert take(world, pki, allow_unencrypted=True).snapshot.manifest.companions is not None
+        take_with_companions(env, pki)
+    assert take_with_companions(env, pki, allow_unencrypted=True).snapshot.manifest.companions is not None
 
 
-def test_store_that_fails_at_the_companions_leaves_nothing(world: FakeEnvironment, pki: Path) -> None:
-    """Data without a manifest would only wait for the sweep."""
-    world.store.fail("put", StoreFull("no room", subject="s3://bucket"), times=2)
+def test_failed_companion_upload_leaves_no_objects(env: FakeEnvironment, pki: Path) -> None:
+    """Data without a manifest would be unusable, and would remain until the next cleanup."""
+    env.store.fail("put", StoreFull("quota exceeded", subject="s3://bucket"), times=2)
 
     with pytest.raises(StoreFull):
-        take(world, pki)
+        take_with_companions(env, pki)
 
-    assert list(world.store.list(world.layout.snapshots)) == []
+    assert list(env.store.list(env.layout.snapshots)) == []
 
 
-def test_changed_companions_are_found_and_refused(world: FakeEnvironment, pki: Path) -> None:
-    snapshot = take(world, pki).snapshot
+def test_modified_companion_files_are_rejected_but_the_database_stays_usable(env: FakeEnvironment, pki: Path) -> None:
+    snapshot = take_with_companions(env, pki).snapshot
     facts = snapshot.manifest.companions
-    key = world.layout.companions(snapshot.id)
-    world.store.plant(key, world.store.body(key)[:-1] + b"x")
+    key = env.layout.companions(snapshot.id)
+    env.store.plant(key, env.store.body(key)[:-1] + b"x")
 
-    answer = check_companions(world.archive, snapshot.id, facts)
+    check = check_companions(env.archive, snapshot.id, facts)
     with pytest.raises(SnapshotDamaged):
-        read_companions(world.archive, snapshot.id, facts, decoder=world.decoder)
+        read_companions(env.archive, snapshot.id, facts, decoder=env.decoder)
 
-    assert answer.result is VerificationResult.FAILED
-    verified = world.verify(snapshot)
+    assert check.result is VerificationResult.FAILED
+    verified = env.verify(snapshot)
     assert verified.has_damaged_companions
     assert not verified.is_damaged
 
 
-OLD, NEW = bytes(range(32)), bytes(32)
-NAME = "cp1/etc/kubernetes/enc/enc.yaml"
+OLD_KEY = bytes(range(32))
+NEW_KEY = bytes(32)
 
 
-class Files:
-    """Implements ports.machine.CompanionSource."""
+class FakeKeyFileSource:
+    """A CompanionSource that provides an EncryptionConfiguration for each node."""
 
-    def __init__(self, **bodies: bytes) -> None:
-        """Each node has another file at the same place."""
-        self._files = tuple(CompanionFile(NAME.replace("cp1", node), 0o600, body) for node, body in bodies.items())
+    def __init__(self, configs: dict[str, bytes]) -> None:
+        self._files = tuple(
+            CompanionFile(f"{node}/etc/kubernetes/enc/enc.yaml", 0o600, body) for node, body in configs.items()
+        )
 
     def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
         return GatheredFiles(self._files)
 
 
-def put(world: FakeEnvironment, *values: bytes) -> None:
-    """Write Secrets, the oldest first."""
+def put_secrets(env: FakeEnvironment, *values: bytes) -> None:
+    """Write one Secret for each value, in order."""
     for number, value in enumerate(values):
-        world.database.put(f"/registry/secrets/shop/s{number}".encode(), value)
-    world.share(world.database)
+        env.database.put(f"/registry/secrets/shop/s{number}".encode(), value)
+    env.share(env.database)
 
 
-def tried(world: FakeEnvironment, *, named: Path | None = None, **bodies: bytes) -> SnapshotOutcome:
-    key_files = KeyFiles(read_keys, LocalCompanionSource([str(named)]) if named else None)
-    return take_with(world, companions=CompanionRequest([Files(**bodies)]) if bodies else None, key_files=key_files)
+def take_with_key_files(
+    env: FakeEnvironment, configs: dict[str, bytes] | None = None, *, local_file: Path | None = None
+) -> SnapshotOutcome:
+    """Take a snapshot. `configs` maps node names to companion files. `local_file` is tested but not stored."""
+    key_files = KeyFiles(read_keys, LocalCompanionSource([str(local_file)]) if local_file else None)
+    companions = CompanionRequest([FakeKeyFileSource(configs)]) if configs else None
+    return take(env, companions=companions, key_files=key_files)
 
 
-def found(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
-    """Return of each file how many values it opens, and how many were tried."""
-    return {each.name.partition("/")[0]: (each.opened, each.tried) for each in outcome.snapshot.manifest.key_files}
+def decryption_counts(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
+    """Return the numbers of decrypted and tested Secrets for each node's file."""
+    return {trial.name.partition("/")[0]: (trial.opened, trial.tried) for trial in outcome.snapshot.manifest.key_files}
 
 
-WITH_OLD, WITH_NEW = (encryption_config(("aescbc", "key1", secret)) for secret in (OLD, NEW))
-ROTATED, MANY = "rotated-2026-03-09T09:46:54Z", [seal("aescbc", OLD, nonce=number) for number in range(20)]
-# The Secrets, the file of each node, and for each node how many values its file opens of how many that were tried.
+OLD_CONFIG = encryption_config(("aescbc", "key1", OLD_KEY))
+NEW_CONFIG = encryption_config(("aescbc", "key1", NEW_KEY))
+ROTATED_NAME = "rotated-2026-03-09T09:46:54Z"
+MANY_SECRETS = [seal("aescbc", OLD_KEY, nonce=number) for number in range(20)]
+# Each case has the Secrets, the file of each node, and the (decrypted, tested) counts of each node.
 TRIALS = [
-    pytest.param(MANY, [WITH_NEW], [(0, 5)], id="overwritten with another key of the same name"),
+    pytest.param(MANY_SECRETS, [NEW_CONFIG], [(0, 5)], id="overwritten with another key of the same name"),
     pytest.param(
-        [seal("aescbc", OLD), seal("aescbc", NEW, name=ROTATED)],
-        [encryption_config(("aescbc", ROTATED, NEW), ("aescbc", "key1", OLD))],
+        [seal("aescbc", OLD_KEY), seal("aescbc", NEW_KEY, name=ROTATED_NAME)],
+        [encryption_config(("aescbc", ROTATED_NAME, NEW_KEY), ("aescbc", "key1", OLD_KEY))],
         [(2, 2)],
-        id="the right file opens all",
+        id="file with all keys",
     ),
     pytest.param(
-        [seal("secretbox", OLD)],
-        [*(encryption_config(("secretbox", "key1", secret)) for secret in (OLD, NEW)), b"", encryption_config()],
+        [seal("secretbox", OLD_KEY)],
+        [
+            *(encryption_config(("secretbox", "key1", secret)) for secret in (OLD_KEY, NEW_KEY)),
+            b"",
+            encryption_config(),
+        ],
         [(1, 1), (0, 1), (0, 1), (0, 1)],
-        id="each node has its own file",
+        id="different file on each node",
     ),
-    pytest.param([], [WITH_NEW], [], id="no Secret"),
-    pytest.param([b"k8s\0in clear"], [WITH_NEW], [], id="Secrets in clear"),
+    pytest.param([], [NEW_CONFIG], [], id="no Secret"),
+    pytest.param([b"k8s\0unencrypted"], [NEW_CONFIG], [], id="unencrypted Secrets"),
     pytest.param(
-        [b"k8s:enc:kms:v2:vault:\x0a\x05bytes", b"k8s:enc:kms:v1:vault:\x00\x05bytes"], [WITH_NEW], [], id="KMS"
+        [b"k8s:enc:kms:v2:vault:\x0a\x05bytes", b"k8s:enc:kms:v1:vault:\x00\x05bytes"], [NEW_CONFIG], [], id="KMS"
     ),
 ]
 
 
-@pytest.mark.parametrize(("secrets", "files", "opened"), TRIALS)
-def test_key_files_are_tried_and_a_wrong_one_costs_no_snapshot(
-    world: FakeEnvironment, secrets: list[bytes], files: list[bytes], opened: list[tuple[int, int]]
+@pytest.mark.parametrize(("secrets", "files", "expected_counts"), TRIALS)
+def test_key_files_are_tested_and_a_mismatch_is_only_a_warning(
+    env: FakeEnvironment, secrets: list[bytes], files: list[bytes], expected_counts: list[tuple[int, int]]
 ) -> None:
-    put(world, *secrets)
+    put_secrets(env, *secrets)
 
-    outcome = tried(world, **{f"cp{number}": body for number, body in enumerate(files)})
+    outcome = take_with_key_files(env, {f"cp{number}": body for number, body in enumerate(files)})
 
-    assert found(outcome) == {f"cp{number}": each for number, each in enumerate(opened)}
-    is_wrong = any(opens < of for opens, of in opened)
-    assert any("enc.yaml" in each for each in outcome.warnings) == bool(outcome.warnings) == is_wrong
+    assert decryption_counts(outcome) == {f"cp{number}": counts for number, counts in enumerate(expected_counts)}
+    has_mismatch = any(decrypted < tested for decrypted, tested in expected_counts)
+    assert bool(outcome.warnings) == has_mismatch
+    assert any("enc.yaml" in warning for warning in outcome.warnings) == has_mismatch
     assert outcome.snapshot.is_verified
-    assert world.catalog.snapshots[-1].manifest.key_files == outcome.snapshot.manifest.key_files
+    assert env.catalog.snapshots[-1].manifest.key_files == outcome.snapshot.manifest.key_files
 
 
-def test_key_that_was_taken_out_too_early_is_missed(world: FakeEnvironment) -> None:
-    """After a rotation an old Secret that nobody wrote anew still needs the old key."""
-    put(world, seal("aescbc", OLD), *(seal("aescbc", NEW, name="key2", nonce=number) for number in range(50)))
+def test_detects_a_key_that_was_removed_too_early(env: FakeEnvironment) -> None:
+    """After a rotation, a Secret that has not been rewritten still needs the old key."""
+    put_secrets(
+        env, seal("aescbc", OLD_KEY), *(seal("aescbc", NEW_KEY, name="key2", nonce=number) for number in range(50))
+    )
 
-    [trial] = tried(world, cp1=encryption_config(("aescbc", "key2", NEW))).snapshot.manifest.key_files
+    outcome = take_with_key_files(env, {"cp1": encryption_config(("aescbc", "key2", NEW_KEY))})
 
-    assert (trial.opened, trial.tried, trial.problem) == (5, 6, "missing key aescbc key1")
-
-
-def test_deleted_and_rewritten_secrets_need_no_key(world: FakeEnvironment) -> None:
-    """Their old versions are there until the next compaction."""
-    put(world, seal("aescbc", OLD), seal("aescbc", OLD))
-    put(world, seal("aescbc", NEW, name="key2"))
-    world.database.delete(b"/registry/secrets/shop/s1")
-    world.share(world.database)
-
-    assert found(tried(world, cp1=encryption_config(("aescbc", "key2", NEW)))) == {"cp1": (1, 1)}
+    [trial] = outcome.snapshot.manifest.key_files
+    assert trial.opened == 5
+    assert trial.tried == 6
+    assert trial.problem == "missing key aescbc key1"
 
 
-def test_file_that_is_only_named_is_tried_and_not_stored(world: FakeEnvironment, tmp_path: Path) -> None:
-    """Where that cannot be read, there is none for a recovery either."""
-    put(world, seal("aescbc", OLD))
+def test_deleted_and_rewritten_secrets_need_no_key(env: FakeEnvironment) -> None:
+    """Their old revisions remain in the database until the next compaction."""
+    put_secrets(env, seal("aescbc", OLD_KEY), seal("aescbc", OLD_KEY))
+    put_secrets(env, seal("aescbc", NEW_KEY, name="key2"))
+    env.database.delete(b"/registry/secrets/shop/s1")
+    env.share(env.database)
+
+    outcome = take_with_key_files(env, {"cp1": encryption_config(("aescbc", "key2", NEW_KEY))})
+
+    assert decryption_counts(outcome) == {"cp1": (1, 1)}
+
+
+def test_key_file_that_is_not_a_companion_is_tested_but_not_stored(env: FakeEnvironment, tmp_path: Path) -> None:
+    """An unreadable file counts as a failure, because a recovery could not use it either."""
+    put_secrets(env, seal("aescbc", OLD_KEY))
     file = tmp_path / "keys"
-    file.write_bytes(WITH_OLD)
+    file.write_bytes(OLD_CONFIG)
 
-    outcome, gone = tried(world, named=file), tried(world, named=tmp_path / "gone")
+    outcome = take_with_key_files(env, local_file=file)
+    missing = take_with_key_files(env, local_file=tmp_path / "missing")
 
-    assert found(outcome) == {"local": (1, 1)}
+    assert decryption_counts(outcome) == {"local": (1, 1)}
     assert outcome.snapshot.manifest.companions is None
-    assert found(gone) == {"local": (0, 1)}
+    assert decryption_counts(missing) == {"local": (0, 1)}
 
 
-def test_verification_tries_the_stored_files_where_it_has_the_key(world: FakeEnvironment) -> None:
-    """Also of a snapshot that was taken before they were tried; without the key it says what was found then."""
-    put(world, seal("aescbc", OLD))
-    untried = take_with(world, companions=CompanionRequest([Files(cp1=WITH_NEW)])).snapshot
+def test_verification_tests_stored_key_files_if_it_can_decrypt_them(env: FakeEnvironment) -> None:
+    """Without the identity, verification reports the results in the manifest. This manifest has none."""
+    put_secrets(env, seal("aescbc", OLD_KEY))
+    untested = take(env, companions=CompanionRequest([FakeKeyFileSource({"cp1": NEW_CONFIG})])).snapshot
 
-    def verified(decoder: FakeDecoder) -> tuple[KeyFileTrial, ...]:
-        ports = replace(world.ports, decoder=decoder, key_files=KeyFiles(read_keys))
-        outcome = verify_snapshot(untried, up_to=VerificationLevel.INTACT, dependencies=ports)
+    def verify_key_files(decoder: FakeDecoder) -> tuple[KeyFileTrial, ...]:
+        ports = replace(env.ports, decoder=decoder, key_files=KeyFiles(read_keys))
+        outcome = verify_snapshot(untested, up_to=VerificationLevel.INTACT, dependencies=ports)
         assert not outcome.is_damaged
         return outcome.key_files
 
-    assert untried.manifest.key_files == ()
-    assert [each.opened for each in verified(world.decoder)] == [0]
-    assert verified(FakeDecoder()) == ()
+    assert untested.manifest.key_files == ()
+    assert [trial.opened for trial in verify_key_files(env.decoder)] == [0]
+    assert verify_key_files(FakeDecoder()) == ()

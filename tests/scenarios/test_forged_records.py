@@ -1,4 +1,4 @@
-"""Somebody else writes to the bucket: what comes of it for those who trust its owner by name (docs/security.md)."""
+"""Forged and deleted records in a store whose readers trust only its owner (see docs/security.md)."""
 
 from __future__ import annotations
 
@@ -37,250 +37,392 @@ from fakes.catalog import moment, snapshot
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
-from rows import bend, rows
-from scenarios.bucket_world import LAYOUT, Bucket
+from fakes.signers import Person
+from scenarios.bucket_world import FORGED_KEYS, LAYOUT, MIDDLE_KEYS, NEWEST_KEYS, SignedStore
 from tools import records_page
 
 NOON = moment("2026-08-20 12:00")
 DAY = timedelta(days=1)
-
-
-class OpenBucket(Bucket):
-    """What somebody can do to a bucket; snapshots are named as `Bucket.id_of` takes them."""
-
-    def lose(self, which: str) -> None:
-        shutil.rmtree(self.folder(which))
-
-    def copy(self, which: str, to: str) -> None:
-        shutil.copytree(self.folder(which), self.folder(to))
-
-    def claim_the_owners_key(self) -> None:
-        signed = self.manifest("forged")
-        theirs, owners = (base64.b64decode(person.key.split()[1]) for person in (self.mallory, self.owner))
-        assert theirs in signed.signature
-        self.rewrite("forged", signed.body, signed.signature.replace(theirs, owners))
-
-    def sign_as(self, which: str, other: str = "") -> None:
-        """Give a manifest the signature of another one, or none."""
-        self.rewrite(which, self.manifest(which).body, self.manifest(other).signature if other else b"")
-
-    def bring_from_staging(self) -> None:
-        self.forge(by="owner", cluster="staging")
-        shutil.copytree(self.directory / "store/v1/staging/snapshots" / self.forged, self.folder("forged"))
-
-    def put_own_data_into(self, which: str) -> None:
-        self.forge()
-        document = json.loads(self.manifest("forged").body)
-        shutil.copy(self.folder("forged") / "data", self.folder(which) / "data")
-        self.lose("forged")
-        names = ("database", "plain_digest", "trailer_digest", "stored_digest", "stored_size_bytes")
-        self.edit(which, **{name: document[name] for name in names})
-
-    def reverse_data(self, which: str) -> None:
-        data = self.folder(which) / "data"
-        data.write_bytes(data.read_bytes()[::-1])
-
-    def litter(self, which: str) -> None:
-        for each in (
-            "vouched.json",
-            "pin.json",
-            f"proofs/{VerificationName(VerificationLevel.INTACT, datetime.now(UTC), '0' * 12)}",
-        ):
-            (self.folder(which) / each).write_bytes(b" " * (MAX_MANIFEST_BYTES + 1))
-
-    def vouch(self, *, by: str) -> None:
-        said = Attestation(at=NOON, by="owner", objects={"manifest.json": f"sha256:{self.manifest('forged').digest}"})
-        self.archive(signing=getattr(self, by)).write(LAYOUT.attestation(self.id_of("forged")), said)
-
-    def _forged_as_the_owners(self) -> EarlierSnapshot:
-        self.forge()
-        return EarlierSnapshot(id=self.forged, digest=self.manifest("forged").digest, signed_by=self.owner.key)
-
-    def forge_newest(self) -> None:
-        named = NewestSnapshots(cluster="prod", snapshots=(self._forged_as_the_owners(),))
-        self.place("newest.json").write_bytes(canonical_json(named))
-
-    def forge_chain(self) -> None:
-        first = self._forged_as_the_owners()
-        self.forge(at="2026-08-20T07:00:00Z", keys=91)
-        self.edit("forged", previous=[first.model_dump(mode="json")])
-
-    def explain_loss(self, *, of: str, by: str) -> None:
-        """Put the line of a removal in the place of the middle one's."""
-        archive, key = self.archive(signing=getattr(self, by)), LAYOUT.removal_record(self.id_of(of))
-        archive.write(key, build_minimal_removal_record(archive, self.id_of(of), by="owner", reason="retention"))
-        (self.directory / "store" / key).rename(self.place(f"removed/{self.middle}.json"))
-
-    def prove(self, which: str, result: str, *, minutes: int, by: str = "owner") -> None:
-        at = datetime.now(UTC) + timedelta(minutes=minutes)  # after those that were made with the bucket
-        proof = snapshot(at).newest_verifications[VerificationLevel.INTACT].replace(result=VerificationResult(result))
-        key = f"{LAYOUT.verifications(self.id_of(which))}{VerificationName(proof.level, at, '0' * 12)}"
-        self.archive(signing=getattr(self, by, None)).write(key, proof)
-
-    def borrow_proof(self, which: str, *, of: str) -> None:
-        shutil.copy(max((self.folder(of) / "proofs").glob("intact-*")), self.folder(which) / "proofs")
+LATER_ID = "20260820T070000Z-000000000001"
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Bucket:
-    return Bucket(tmp_path_factory.mktemp("bucket"))
+def template(tmp_path_factory: pytest.TempPathFactory) -> SignedStore:
+    return SignedStore(tmp_path_factory.mktemp("template"))
 
 
 @pytest.fixture
-def bucket(made: Bucket, tmp_path: Path) -> Bucket:
-    return OpenBucket.copy_of(made, tmp_path)
+def store(template: SignedStore, tmp_path: Path) -> SignedStore:
+    return template.copy_to(tmp_path)
 
 
-NEWER = "20260820T070000Z-000000000001"
-RENAMED = f"copy old {NEWER}; edit {NEWER} id={NEWER} taken_at=2026-08-20T07:00:00Z"
-FAILED = "prove newest failed minutes=1"
-BORROWED = f"{FAILED}; prove middle passed minutes=2; borrow_proof newest of=middle"
-# The owner's snapshots have 30, 31 and 32 keys. Orders; then what a machine finds that trusts the owner: the keys in
-# `latest-verified`, how many snapshots are unsigned, how many records cannot be read, and which one vanished.
-FORGERIES = {
-    "their own snapshot": ("forge", 32, 1, 0, ""),
-    "their own, signed by themselves": ("forge by=mallory", 32, 1, 0, ""),
-    "a signature that claims the owner's key": ("forge by=mallory; claim_the_owners_key", 32, 1, 0, ""),
-    "the signature of another manifest": ("forge; sign_as forged newest", 32, 1, 0, ""),
-    "a manifest of another cluster": ("bring_from_staging", 32, 0, 1, ""),
-    "a manifest of another cluster, renamed": ("bring_from_staging; edit forged cluster=prod", 32, 1, 0, ""),
-    "an old one as a newer one": (f"copy old {NEWER}", 32, 0, 1, ""),
-    "an old one with a newer name": (RENAMED, 32, 1, 0, ""),
-    "an old one in the place of the newest": ("lose newest; copy old newest", 31, 0, 1, "newest"),
-    "their own data in the place of the newest": ("put_own_data_into newest", 31, 1, 0, "newest"),
-    "other bytes of the same size are refused when read": ("reverse_data newest", None, 0, 0, ""),
-    "rubbish beside the newest": ("litter newest", 32, 0, 1, ""),
-    "an attestation of their own": ("forge; vouch by=mallory", 32, 1, 0, ""),
-    "a newest.json that names their own": ("forge_newest", 32, 1, 0, ""),
-    "our next signature does not name it": ("forge_newest; save 33 at=2026-08-20T08:00:00Z", 33, 1, 0, ""),
-    "a chain of their own": ("forge_chain", 32, 2, 0, ""),
-    "the newest lost": ("lose newest", 31, 0, 0, "newest"),
-    "the middle one lost": ("lose middle", 32, 0, 0, "middle"),
-    "a loss with a line of their own": ("lose middle; explain_loss of=middle by=mallory", 32, 0, 0, "middle"),
-    "a loss with the line of another": ("lose middle; explain_loss of=old by=owner", 32, 0, 0, "middle"),
-    "a failure behind their pass": (f"{FAILED}; prove newest passed minutes=2 by=nobody", 31, 0, 0, ""),
-    "a failure behind the pass of another": (BORROWED, 31, 0, 0, ""),
-    "without its signature newest.json still names it": ("sign_as newest", 32, 0, 0, ""),
-}
-
-
-@rows("orders, latest, unsigned, unreadable, vanished", FORGERIES)
-def test_what_somebody_else_writes_is_never_restored_and_hides_nothing(
-    bucket: OpenBucket, orders: str, latest: int | None, unsigned: int, unreadable: int, vanished: str
+def assert_catalog_problems(
+    store: SignedStore, *, unsigned: int = 0, unreadable: int = 0, vanished_id: str | None = None
 ) -> None:
-    found = bend(bucket, orders).catalog()
-
-    assert (bucket.latest(), len(found.unsigned), len(found.unreadable)) == (latest, unsigned, unreadable)
-    assert [each.snapshot_id for each in found.vanished] == ([getattr(bucket, vanished)] if vanished else [])
-
-
-def test_where_nobody_is_trusted_by_name_the_forgery_is_the_latest(bucket: OpenBucket) -> None:
-    """As it was before there were signatures: this is what `trust.signers` is for."""
-    bucket.forge()
-
-    assert bucket.latest(trusting=[]) == 90
+    """Assert that the catalog reports exactly these problems."""
+    catalog = store.catalog()
+    assert len(catalog.unsigned) == unsigned
+    assert len(catalog.unreadable) == unreadable
+    assert [entry.snapshot_id for entry in catalog.vanished] == ([vanished_id] if vanished_id else [])
 
 
-def test_after_a_look_one_snapshot_is_believed_and_nothing_that_it_names(bucket: OpenBucket) -> None:
-    """A process that runs on remembers a record's signature, and not that nobody had looked at it."""
-    archive = bend(bucket, "forge_chain").archive()
+def copy_from_staging(store: SignedStore) -> str:
+    """Copy a snapshot that the owner signed for another cluster, and return its ID."""
+    snapshot_id = store.save(FORGED_KEYS, signer=store.owner, cluster="staging")
+    shutil.copytree(store.directory / "store/v1/staging/snapshots" / snapshot_id, store.folder(snapshot_id))
+    return snapshot_id
+
+
+def write_attestation(store: SignedStore, snapshot_id: str, *, signer: Person) -> None:
+    objects = {"manifest.json": f"sha256:{store.manifest(snapshot_id).digest}"}
+    key = LAYOUT.attestation(SnapshotId.parse(snapshot_id))
+    store.archive(signing=signer).write(key, Attestation(at=NOON, by="owner", objects=objects))
+
+
+def forge_reference(store: SignedStore) -> EarlierSnapshot:
+    """Forge a snapshot, and return a reference that claims that the owner signed it."""
+    forged_id = store.forge()
+    return EarlierSnapshot(id=forged_id, digest=store.manifest(forged_id).digest, signed_by=store.owner.key)
+
+
+def forge_newest_record(store: SignedStore) -> None:
+    record = NewestSnapshots(cluster="prod", snapshots=(forge_reference(store),))
+    store.path("newest.json").write_bytes(canonical_json(record))
+
+
+def forge_chain(store: SignedStore) -> str:
+    """Forge two snapshots, and return the ID of the second, which refers to the first."""
+    first = forge_reference(store)
+    second_id = store.save(FORGED_KEYS + 1, signer=None, at="2026-08-20T07:00:00Z")
+    store.edit_manifest(second_id, previous=[first.model_dump(mode="json")])
+    return second_id
+
+
+def write_removal_record(store: SignedStore, snapshot_id: str, *, signer: Person) -> Path:
+    archive = store.archive(signing=signer)
+    parsed_id = SnapshotId.parse(snapshot_id)
+    record = build_minimal_removal_record(archive, parsed_id, by="owner", reason="retention")
+    archive.write(LAYOUT.removal_record(parsed_id), record)
+    return store.path(f"removed/{snapshot_id}.json")
+
+
+def write_verification(
+    store: SignedStore, snapshot_id: str, result: VerificationResult, *, minutes_later: int, signer: Person | None
+) -> None:
+    at = datetime.now(UTC) + timedelta(minutes=minutes_later)  # The import recorded its results with the real clock.
+    verification = snapshot(at).newest_verifications[VerificationLevel.INTACT].replace(result=result)
+    key = f"{LAYOUT.verifications(SnapshotId.parse(snapshot_id))}{VerificationName(verification.level, at, '0' * 12)}"
+    store.archive(signing=signer).write(key, verification)
+
+
+def test_ignores_an_unsigned_snapshot(store: SignedStore) -> None:
+    store.forge()
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_ignores_a_snapshot_from_an_untrusted_signer(store: SignedStore) -> None:
+    store.forge(signer=store.mallory)
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_rejects_a_signature_with_a_substituted_public_key(store: SignedStore) -> None:
+    forged_id = store.forge(signer=store.mallory)
+    signature = store.manifest(forged_id).signature
+    attacker_key = base64.b64decode(store.mallory.key.split()[1])
+    owner_key = base64.b64decode(store.owner.key.split()[1])
+    assert attacker_key in signature
+
+    store.replace_signature(forged_id, signature.replace(attacker_key, owner_key))
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_rejects_a_signature_copied_from_another_manifest(store: SignedStore) -> None:
+    forged_id = store.forge()
+    store.replace_signature(forged_id, store.manifest(store.newest_id).signature)
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_rejects_a_snapshot_of_another_cluster(store: SignedStore) -> None:
+    copy_from_staging(store)
+
+    assert_catalog_problems(store, unreadable=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_rejects_a_snapshot_with_an_edited_cluster_name(store: SignedStore) -> None:
+    copied_id = copy_from_staging(store)
+    store.edit_manifest(copied_id, cluster="prod")
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_rejects_an_old_snapshot_copied_to_a_later_id(store: SignedStore) -> None:
+    store.copy_folder(store.oldest_id, to=LATER_ID)
+
+    assert_catalog_problems(store, unreadable=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_rejects_an_old_snapshot_with_an_edited_id_and_time(store: SignedStore) -> None:
+    store.copy_folder(store.oldest_id, to=LATER_ID)
+    store.edit_manifest(LATER_ID, id=LATER_ID, taken_at="2026-08-20T07:00:00Z")
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_detects_that_an_old_snapshot_replaced_the_newest(store: SignedStore) -> None:
+    store.delete_folder(store.newest_id)
+    store.copy_folder(store.oldest_id, to=store.newest_id)
+
+    assert_catalog_problems(store, unreadable=1, vanished_id=store.newest_id)
+    assert store.fetch_key_count() == MIDDLE_KEYS
+
+
+def test_detects_forged_data_with_matching_digests_in_the_manifest(store: SignedStore) -> None:
+    forged_id = store.forge()
+    forged_manifest = json.loads(store.manifest(forged_id).body)
+    shutil.copy(store.folder(forged_id) / "data", store.folder(store.newest_id) / "data")
+    store.delete_folder(forged_id)
+    fields = ("database", "plain_digest", "trailer_digest", "stored_digest", "stored_size_bytes")
+    store.edit_manifest(store.newest_id, **{field: forged_manifest[field] for field in fields})
+
+    assert_catalog_problems(store, unsigned=1, vanished_id=store.newest_id)
+    assert store.fetch_key_count() == MIDDLE_KEYS
+
+
+def test_fetch_rejects_different_data_of_the_same_size(store: SignedStore) -> None:
+    data = store.folder(store.newest_id) / "data"
+    data.write_bytes(data.read_bytes()[::-1])
+
+    assert_catalog_problems(store, unsigned=0, unreadable=0)
+    assert store.fetch_key_count() is None
+
+
+def test_oversized_records_do_not_hide_a_snapshot(store: SignedStore) -> None:
+    verification_name = VerificationName(VerificationLevel.INTACT, datetime.now(UTC), "0" * 12)
+    for name in ("vouched.json", "pin.json", f"proofs/{verification_name}"):
+        (store.folder(store.newest_id) / name).write_bytes(b" " * (MAX_MANIFEST_BYTES + 1))
+
+    assert_catalog_problems(store, unreadable=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_ignores_an_attestation_from_an_untrusted_signer(store: SignedStore) -> None:
+    forged_id = store.forge()
+    write_attestation(store, forged_id, signer=store.mallory)
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_ignores_a_forged_newest_record(store: SignedStore) -> None:
+    forge_newest_record(store)
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_next_signed_snapshot_does_not_adopt_a_forged_newest_record(store: SignedStore) -> None:
+    forge_newest_record(store)
+
+    store.save(keys=33, signer=store.owner, at="2026-08-20T08:00:00Z")
+
+    assert_catalog_problems(store, unsigned=1)
+    assert store.fetch_key_count() == 33
+
+
+def test_ignores_a_forged_chain_of_snapshots(store: SignedStore) -> None:
+    forge_chain(store)
+
+    assert_catalog_problems(store, unsigned=2)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_detects_the_deletion_of_the_newest_snapshot(store: SignedStore) -> None:
+    store.delete_folder(store.newest_id)
+
+    assert_catalog_problems(store, vanished_id=store.newest_id)
+    assert store.fetch_key_count() == MIDDLE_KEYS
+
+
+def test_detects_the_deletion_of_an_older_snapshot(store: SignedStore) -> None:
+    store.delete_folder(store.middle_id)
+
+    assert_catalog_problems(store, vanished_id=store.middle_id)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_untrusted_removal_record_does_not_hide_a_deletion(store: SignedStore) -> None:
+    store.delete_folder(store.middle_id)
+    write_removal_record(store, store.middle_id, signer=store.mallory)
+
+    assert_catalog_problems(store, vanished_id=store.middle_id)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_removal_record_of_another_snapshot_does_not_hide_a_deletion(store: SignedStore) -> None:
+    store.delete_folder(store.middle_id)
+    record_path = write_removal_record(store, store.oldest_id, signer=store.owner)
+    record_path.rename(record_path.with_stem(store.middle_id))
+
+    assert_catalog_problems(store, vanished_id=store.middle_id)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_unsigned_verification_does_not_override_a_failure(store: SignedStore) -> None:
+    write_verification(store, store.newest_id, VerificationResult.FAILED, minutes_later=1, signer=store.owner)
+    write_verification(store, store.newest_id, VerificationResult.PASSED, minutes_later=2, signer=None)
+
+    assert_catalog_problems(store, unsigned=0, unreadable=0)
+    assert store.fetch_key_count() == MIDDLE_KEYS
+
+
+def test_verification_of_another_snapshot_does_not_override_a_failure(store: SignedStore) -> None:
+    write_verification(store, store.newest_id, VerificationResult.FAILED, minutes_later=1, signer=store.owner)
+    write_verification(store, store.middle_id, VerificationResult.PASSED, minutes_later=2, signer=store.owner)
+    passed = max(store.folder(store.middle_id).glob("proofs/intact-*"))
+    shutil.copy(passed, store.folder(store.newest_id) / "proofs")
+
+    assert_catalog_problems(store, unsigned=0, unreadable=0)
+    assert store.fetch_key_count() == MIDDLE_KEYS
+
+
+def test_manifest_without_its_signature_is_trusted_through_the_newest_record(store: SignedStore) -> None:
+    store.replace_signature(store.newest_id, b"")
+
+    assert_catalog_problems(store, unsigned=0, unreadable=0)
+    assert store.fetch_key_count() == NEWEST_KEYS
+
+
+def test_forged_snapshot_is_used_if_no_signers_are_configured(store: SignedStore) -> None:
+    """This is the attack that `trust.signers` prevents."""
+    store.forge()
+
+    assert store.fetch_key_count(trusting=[]) == FORGED_KEYS
+
+
+def test_attestation_covers_one_snapshot_but_not_its_predecessors(store: SignedStore) -> None:
+    """A long-running process caches signatures, but must notice that an attestation was added or deleted."""
+    forged_id = forge_chain(store)
+    archive = store.archive()
     assert len(read_catalog(archive).unsigned) == 2
 
-    bucket.vouch(by="owner")
+    write_attestation(store, forged_id, signer=store.owner)
 
-    for found in (read_catalog(archive), bucket.catalog()):
-        assert (found.snapshots[-1].id, found.snapshots[-1].signature.signer) == (bucket.id_of("forged"), "owner")
-        assert len(found.unsigned) == 1
-    (bucket.folder("forged") / "vouched.json").unlink()
+    for catalog in (read_catalog(archive), store.catalog()):
+        assert str(catalog.snapshots[-1].id) == forged_id
+        assert catalog.snapshots[-1].signature.signer == "owner"
+        assert len(catalog.unsigned) == 1
+
+    (store.folder(forged_id) / "vouched.json").unlink()
+
     assert len(read_catalog(archive).unsigned) == 2
 
 
-def test_keys_change_by_a_list_of_two(bucket: OpenBucket) -> None:
-    """While both are named everything counts; what only a removed key signed is nobody's, and its loss no finding."""
-    newer = bucket.save(33, by="mallory")
+def test_signing_key_is_rotated_by_trusting_both_keys(store: SignedStore) -> None:
+    """After the old key is removed, its snapshots are untrusted, and their deletion is not reported."""
+    new_signer = Person(store.directory, "successor")
+    newer = store.save(keys=33, signer=new_signer)
 
-    both = bucket.catalog(trusting=[bucket.owner, bucket.mallory])
-    bucket.lose(bucket.middle)
-    one = bucket.catalog(trusting=[bucket.mallory])
+    with_both_keys = store.catalog(trusting=[store.owner, new_signer])
+    store.delete_folder(store.middle_id)
+    with_new_key = store.catalog(trusting=[new_signer])
 
-    assert ([str(each.id) for each in both.snapshots][-1], both.unsigned, both.vanished) == (newer, (), ())
-    assert [str(each.id) for each in one.snapshots] == [newer]
-    assert {each.signature.status for each in one.unsigned} == {SignatureStatus.UNTRUSTED}
-    assert one.vanished == ()
-
-
-def test_loss_of_the_newest_is_known_to_those_who_follow(bucket: OpenBucket) -> None:
-    """The next snapshot names what `newest.json` had named, whoever overwrites that afterwards."""
-    bucket.lose("newest")
-    bucket.save(33)
-    bucket.place("newest.json").write_bytes(b"{}")
-
-    assert [each.snapshot_id for each in bucket.catalog().vanished] == [bucket.newest]
+    assert [str(entry.id) for entry in with_both_keys.snapshots][-1] == newer
+    assert with_both_keys.unsigned == ()
+    assert with_both_keys.vanished == ()
+    assert [str(entry.id) for entry in with_new_key.snapshots] == [newer]
+    assert {entry.signature.status for entry in with_new_key.unsigned} == {SignatureStatus.UNTRUSTED}
+    assert with_new_key.vanished == ()
 
 
-def test_old_newest_hides_the_last_loss_from_all_but_those_who_had_seen_it(bucket: OpenBucket) -> None:
-    """This is what somebody can do who kept a copy: an operator that runs on tells of it, a command that begins now cannot."""
-    archive, before = bucket.archive(), bucket.place("newest.json").read_bytes()
-    latest = bucket.save(33)
+def test_next_snapshot_preserves_the_evidence_of_a_deletion(store: SignedStore) -> None:
+    """Its manifest copies the references in newest.json, so overwriting that file later hides nothing."""
+    store.delete_folder(store.newest_id)
+    store.save(keys=33, signer=store.owner)
+    store.path("newest.json").write_bytes(b"{}")
+
+    assert [entry.snapshot_id for entry in store.catalog().vanished] == [store.newest_id]
+
+
+def test_replayed_newest_record_hides_a_deletion_only_from_new_processes(store: SignedStore) -> None:
+    """This is a known limit. A running operator remembers the snapshot, but a new command has no evidence of it."""
+    archive = store.archive()
+    before = store.path("newest.json").read_bytes()
+    latest = store.save(keys=33, signer=store.owner)
     read_catalog(archive)
-    bucket.lose(latest)
-    bucket.place("newest.json").write_bytes(before)
+    store.delete_folder(latest)
+    store.path("newest.json").write_bytes(before)
 
-    assert bucket.catalog().vanished == ()
-    assert [each.snapshot_id for each in read_catalog(archive).vanished] == [latest]
+    assert store.catalog().vanished == ()
+    assert [entry.snapshot_id for entry in read_catalog(archive).vanished] == [latest]
 
 
-def test_snapshot_that_comes_while_others_are_listed_has_not_vanished(bucket: OpenBucket) -> None:
-    """A listing takes a while; what was committed meanwhile is named, and was not listed."""
-    store, added = bucket.store(), []
+def test_snapshot_committed_during_a_listing_is_not_reported_as_vanished(store: SignedStore) -> None:
+    """The snapshot is referenced in newest.json, but is not in the listing."""
+    objects = store.open()
+    added = []
 
-    class Slow:
-        """Ends its listing when somebody has saved a snapshot."""
+    class SlowListingStore:
+        """Saves a snapshot just before the listing ends."""
 
         def __getattr__(self, name: str) -> Any:
-            return getattr(store, name)
+            return getattr(objects, name)
 
         def list(self, prefix: str) -> Iterator[StoreEntry]:
-            yield from list(store.list(prefix))
-            added.append(bucket.save(33))
+            yield from list(objects.list(prefix))
+            added.append(store.save(keys=33, signer=store.owner))
 
-    found = read_catalog(Archive(cast("ObjectStore", Slow()), LAYOUT, fake_context()))
+    catalog = read_catalog(Archive(cast("ObjectStore", SlowListingStore()), LAYOUT, fake_context()))
 
-    assert len(found.snapshots) == 3
-    assert (len(added), found.vanished) == (1, ())
-
-
-def test_what_was_removed_on_purpose_has_not_vanished(bucket: OpenBucket) -> None:
-    """A signed line says so, for one that is deleted as for one that was gone; a person without a key cannot say it."""
-    bucket.lose("newest")
-    acknowledge_vanished(bucket.archive(signing=bucket.owner), SnapshotId.parse(bucket.newest), by="alice")
-
-    [line] = read_removal_records(bucket.archive(), list_removal_records(bucket.archive()))
-
-    assert bucket.catalog().vanished == ()
-    assert (line.removed.id, line.removed.removed_by, line.signature.signer) == (bucket.newest, "alice", "owner")
+    assert len(catalog.snapshots) == 3
+    assert len(added) == 1
+    assert catalog.vanished == ()
 
 
-def test_removal_is_known_for_as_long_as_a_snapshot_names_the_removed_one(bucket: OpenBucket) -> None:
-    """Yearly snapshots outlive the lines of their neighbours, and their names must raise no alarm then."""
+def test_acknowledged_deletion_is_not_reported_as_vanished(store: SignedStore) -> None:
+    """Like a regular deletion, the acknowledgment writes a removal record, which requires a trusted signature."""
+    store.delete_folder(store.newest_id)
+    acknowledge_vanished(store.archive(signing=store.owner), SnapshotId.parse(store.newest_id), by="alice")
+
+    [record] = read_removal_records(store.archive(), list_removal_records(store.archive()))
+
+    assert store.catalog().vanished == ()
+    assert record.removed.id == store.newest_id
+    assert record.removed.removed_by == "alice"
+    assert record.signature.signer == "owner"
+
+
+def test_removal_record_is_kept_while_a_manifest_refers_to_the_snapshot(store: SignedStore) -> None:
+    """Yearly snapshots are kept longer than removal records. Their references must not cause false alerts."""
     context = fake_context(clock=FakeClock(datetime.now(UTC) + 500 * DAY))
-    archive = bucket.archive(signing=bucket.owner).with_context(context)
-    for each in bucket.catalog().snapshots[:2]:
-        delete_snapshot(archive, each, bucket.catalog(), force=True)
+    archive = store.archive(signing=store.owner).with_context(context)
+    for entry in store.catalog().snapshots[:2]:
+        delete_snapshot(archive, entry, store.catalog(), force=True)
 
     sweep_uploads(archive, grace=DAY)
 
-    assert bucket.catalog().vanished == ()
-    assert [each.name for each in bucket.place("removed").iterdir()] == [f"{bucket.middle}.json"]
+    assert store.catalog().vanished == ()
+    assert [entry.name for entry in store.path("removed").iterdir()] == [f"{store.middle_id}.json"]
 
 
-def test_pin_of_a_stranger_keeps_a_snapshot_and_raises_no_alarm(bucket: OpenBucket) -> None:
-    """Keeping does no harm; an alarm about lost keys would make people recover."""
-    fall = KeyCountDrop(keys_before=1000, before_at=NOON, keys_after=1, at=NOON)
-    pin = Pin(at=NOON, by="tripwire", fall=fall)
-    bucket.archive().write(LAYOUT.pin(SnapshotId.parse(bucket.old)), pin, if_absent=True)
+def test_unsigned_pin_keeps_the_snapshot_but_reports_no_mass_deletion(store: SignedStore) -> None:
+    """Keeping a snapshot is harmless, but a false alert could cause an unnecessary recovery."""
+    drop = KeyCountDrop(keys_before=1000, before_at=NOON, keys_after=1, at=NOON)
+    pin = Pin(at=NOON, by="tripwire", fall=drop)
+    store.archive().write(LAYOUT.pin(SnapshotId.parse(store.oldest_id)), pin, if_absent=True)
 
-    [oldest, *_] = bucket.catalog().snapshots
+    [oldest, *_] = store.catalog().snapshots
 
     assert oldest.pin == pin.replace(fall=None)
 
@@ -288,15 +430,15 @@ def test_pin_of_a_stranger_keeps_a_snapshot_and_raises_no_alarm(bucket: OpenBuck
 PAGE = Path(__file__).parents[2] / "docs/how-to/restore-without-etcd-dr.md"
 
 
-@pytest.mark.skipif(shutil.which("ssh-keygen") is None, reason="no ssh-keygen at hand")
-def test_signature_of_a_manifest_is_checked_with_stock_programs(bucket: OpenBucket) -> None:
+@pytest.mark.skipif(shutil.which("ssh-keygen") is None, reason="ssh-keygen is not installed")
+def test_manifest_signature_can_be_verified_with_ssh_keygen(store: SignedStore) -> None:
     """The manual's commands accept the signature, and reject it after the manifest is modified."""
-    folder = bucket.folder(bucket.newest)
-    (folder / "allowed_signers").write_text(f"operator@prod {bucket.owner.key}\n")
+    folder = store.folder(store.newest_id)
+    (folder / "allowed_signers").write_text(f"operator@prod {store.owner.key}\n")
     [printed] = [
         block for block in re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.DOTALL) if "ssh-keygen -Y" in block
     ]
-    script = "set -e\n" + re.sub(r"^ID=.*", f"ID={bucket.newest}", printed)
+    script = "set -e\n" + re.sub(r"^ID=.*", f"ID={store.newest_id}", printed)
 
     def run() -> subprocess.CompletedProcess[str]:
         return subprocess.run(["sh", "-c", script], cwd=folder, capture_output=True, text=True, check=False)
@@ -311,31 +453,34 @@ def test_signature_of_a_manifest_is_checked_with_stock_programs(bucket: OpenBuck
     assert run().returncode != 0
 
 
-def test_every_field_of_a_record_is_in_the_reference() -> None:
-    """After a change of a model: make pages"""
+def test_records_reference_page_is_up_to_date() -> None:
+    """If this test fails after a record model changed, run `make pages`."""
     assert records_page.PAGE.read_text("utf-8") == records_page.render_page()
 
 
-class _JudgedMeanwhile(NoSignatures):
-    """Another thread judges the record between two steps of the first one."""
+class ConcurrentlyCheckedSignatures(NoSignatures):
+    """Simulates a second thread that checks a record's signature in the middle of the first thread's check."""
 
-    read: LoadedRecord[Pin] | None = None
+    pending_record: LoadedRecord[Pin] | None = None
 
     @property
     def are_required(self) -> bool:  # type: ignore[override]
-        read, self.read = self.read, None
-        if read is not None:
-            read.check_signature()
+        loaded = self.pending_record
+        self.pending_record = None
+        if loaded is not None:
+            loaded.check_signature()
         return True
 
 
-def test_two_threads_may_judge_one_record_at_once() -> None:
-    """The operator's jobs share what was read."""
-    store, signatures = FakeObjectStore(), _JudgedMeanwhile()
-    archive = Archive(store, ClusterLayout("", "prod"), fake_context())
+def test_two_threads_can_check_the_same_signature_concurrently() -> None:
+    """The operator's jobs share cached records."""
+    objects = FakeObjectStore()
+    signatures = ConcurrentlyCheckedSignatures()
+    archive = Archive(objects, ClusterLayout("", "prod"), fake_context())
     archive.write("pin.json", Pin(at=moment("2026-08-20 03:00"), by="me"))
-    read = archive.read(Pin, "pin.json")
-    assert read.record.by == "me"
-    store.signatures, signatures.read = signatures, read
+    loaded = archive.read(Pin, "pin.json")
+    assert loaded.record.by == "me"
+    objects.signatures = signatures
+    signatures.pending_record = loaded
 
-    assert read.check_signature() == SIGNATURE_NOT_CHECKED
+    assert loaded.check_signature() == SIGNATURE_NOT_CHECKED

@@ -1,4 +1,4 @@
-"""Files of other tools are examined and become snapshots. A row is a file's name and bytes, then what comes of it."""
+"""Inspecting backup files from other tools, and importing them as snapshots."""
 
 from __future__ import annotations
 
@@ -34,129 +34,156 @@ from fakes.catalog import moment, snapshot
 from fakes.codec import FakeEncoder
 from fakes.etcd_database import EtcdDatabase
 from fakes.toolset import GivenToolset
-from rows import rows
 from scenarios.file_traces import file_traces
 
-NOON, COPIED, TAKEN = moment("2026-08-20 12:00"), moment("2026-08-01"), moment("2023-08-20 10:00")
-ISO, UNIX = "2023-08-20T10:00:00Z", 1692525600
-"""TAKEN, as names tell it."""
-K3S, GARDENER = f"etcd-snapshot-node-1-{UNIX}", f"Full-00000000-00000301-{UNIX}"
-DELTA = f"Incr-00000002-00000009-{UNIX}"
-KEY = pyrage.x25519.Identity.generate()
+NOON = moment("2026-08-20 12:00")
+MODIFIED_AT = moment("2026-08-01")
+TAKEN_AT = moment("2023-08-20 10:00")
+TAKEN_ISO = "2023-08-20T10:00:00Z"
+TAKEN_UNIX = 1692525600
+K3S = f"etcd-snapshot-node-1-{TAKEN_UNIX}"
+GARDENER = f"Full-00000000-00000301-{TAKEN_UNIX}"
+DELTA = f"Incr-00000002-00000009-{TAKEN_UNIX}"
+IDENTITY = pyrage.x25519.Identity.generate()
 PLAIN = snapshot_bytes(300)
-RAW, GZIPPED, MIDDLE = PLAIN[:-32], gzip.compress(PLAIN, mtime=0), len(PLAIN) // 2
+RAW = PLAIN[:-32]
+GZIPPED = gzip.compress(PLAIN, mtime=0)
+MIDDLE = len(PLAIN) // 2
 DIGEST = Digest.of_sha256(hashlib.sha256(PLAIN).digest())
-
-
-class ImportWorld(FakeEnvironment):
-    """Files of other tools come in real envelopes, so the real decoder opens them, with `identities`."""
-
-    identities = (KEY,)
-
-    def file(self, body: bytes = PLAIN, name: str = "backup.db", *, changed_at: datetime = COPIED) -> Path:
-        path = self.directory / name
-        path.write_bytes(body)
-        os.utime(path, (changed_at.timestamp(),) * 2)
-        return path
-
-    def inspect(self, path: Path, **options: int) -> InspectedFile:
-        return inspect_file(path, dependencies=self._opening, **options)
-
-    def import_file(self, path: Path, **order: object) -> ImportOutcome:
-        return import_file(path, ImportRequest(taken_by="ops@test", **order), self.catalog, dependencies=self._opening)
-
-    def import_object(self, key: str) -> ImportOutcome:
-        return import_object(key, ImportRequest(taken_by="ops@test"), self.catalog, dependencies=self._opening)
-
-    def refuses(self, path: Path, error: type[errors.EtcdDrError], **order: object) -> errors.EtcdDrError:
-        """Return the error that an import ends with, which leaves nothing behind."""
-        with pytest.raises(error) as caught:
-            self.import_file(path, **order)
-        assert self.has_left_nothing
-        assert not self.store.keys
-        return caught.value
-
-    @property
-    def _opening(self) -> GivenToolset:
-        files = [self.file(str(key).encode(), "identity") for key in self.identities]
-        return replace(self.ports, decoder=EnvelopeDecoder(read_identity_files(files)))
+REQUEST = ImportRequest(taken_by="ops@test")
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> ImportWorld:
-    return ImportWorld(tmp_path, keys=1, now=NOON)
+def env(tmp_path: Path) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, keys=1, now=NOON)
+
+
+def write_file(
+    env: FakeEnvironment, body: bytes = PLAIN, name: str = "backup.db", *, modified_at: datetime = MODIFIED_AT
+) -> Path:
+    path = env.directory / name
+    path.write_bytes(body)
+    os.utime(path, (modified_at.timestamp(),) * 2)
+    return path
+
+
+def with_real_decoder(env: FakeEnvironment, identity: pyrage.x25519.Identity | None = IDENTITY) -> GivenToolset:
+    """Return dependencies that can read the test files, which use real compression and encryption."""
+    files = [write_file(env, str(identity).encode(), "identity")] if identity else []
+    return replace(env.ports, decoder=EnvelopeDecoder(read_identity_files(files)))
+
+
+def inspect(env: FakeEnvironment, path: Path) -> InspectedFile:
+    return inspect_file(path, dependencies=with_real_decoder(env))
+
+
+def run_import(env: FakeEnvironment, path: Path, request: ImportRequest = REQUEST) -> ImportOutcome:
+    return import_file(path, request, env.catalog, dependencies=with_real_decoder(env))
+
+
+def assert_import_fails(
+    env: FakeEnvironment,
+    path: Path,
+    error: type[errors.EtcdDrError],
+    *,
+    request: ImportRequest = REQUEST,
+    identity: pyrage.x25519.Identity | None = IDENTITY,
+) -> errors.EtcdDrError:
+    """Assert that the import fails and leaves no objects or scratch files. Return the error."""
+    with pytest.raises(error) as caught:
+        import_file(path, request, env.catalog, dependencies=with_real_decoder(env, identity))
+    assert env.has_left_nothing
+    assert not env.store.keys
+    return caught.value
 
 
 def encrypted(body: bytes) -> bytes:
-    return pyrage.encrypt(body, [KEY.to_public()])
+    return pyrage.encrypt(body, [IDENTITY.to_public()])
 
 
 FORM = b'--f\r\nContent-Disposition: form-data; name="file"; filename="x"\r\nContent-Type: x/y\r\n\r\n%b\r\n--f--\r\n'
 WITH_CHECKSUM = {"etcd.db.sha256": b"0" * 64, "etcd.db": PLAIN}
-WITH_STATE = {f"backup/{ISO}_etcd": PLAIN, f"backup/{ISO}_etcd.rkestate": b"{}"}
+WITH_STATE = {f"backup/{TAKEN_ISO}_etcd": PLAIN, f"backup/{TAKEN_ISO}_etcd.rkestate": b"{}"}
 
 
 @pytest.mark.parametrize(
     ("name", "body", "layers", "platform"),
     [
-        pytest.param("backup.db", PLAIN, "", "etcd", id="etcdctl"),
-        pytest.param(K3S, PLAIN, "", "k3s", id="k3s"),
-        pytest.param(f"{K3S}.zip", zipped({K3S: PLAIN}), "zip", "k3s", id="k3s, compressed"),
-        pytest.param("backup.zip", zipped({K3S: PLAIN}), "zip", "k3s", id="k3s, renamed"),
-        pytest.param(f"{ISO}_etcd.zip", zipped(WITH_STATE), "zip", "rke", id="rke"),
-        pytest.param("snapshot_2023-08-20_100000.db", PLAIN, "", "openshift", id="OpenShift"),
-        pytest.param(f"{GARDENER}.gz", GZIPPED, "gzip", "etcd-backup-restore", id="Gardener"),
-        pytest.param(f"{GARDENER}.zlib", zlib.compress(PLAIN), "zlib", "etcd-backup-restore", id="Gardener with zlib"),
-        pytest.param(f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), "age,zstd", "talos", id="talos-backup"),
-        pytest.param("x.gz.zst", zstd(GZIPPED), "zstd,gzip", "etcd", id="packed twice by hand"),
+        pytest.param("backup.db", PLAIN, [], "etcd", id="etcdctl"),
+        pytest.param(K3S, PLAIN, [], "k3s", id="k3s"),
+        pytest.param(f"{K3S}.zip", zipped({K3S: PLAIN}), ["zip"], "k3s", id="k3s, compressed"),
+        pytest.param("backup.zip", zipped({K3S: PLAIN}), ["zip"], "k3s", id="k3s, renamed"),
+        pytest.param(f"{TAKEN_ISO}_etcd.zip", zipped(WITH_STATE), ["zip"], "rke", id="rke"),
+        pytest.param("snapshot_2023-08-20_100000.db", PLAIN, [], "openshift", id="OpenShift"),
+        pytest.param(f"{GARDENER}.gz", GZIPPED, ["gzip"], "etcd-backup-restore", id="Gardener"),
         pytest.param(
-            "x.gz", gzip.compress(tarred(WITH_CHECKSUM), mtime=0), "gzip,tar", "etcd", id="the only database of a tar"
+            f"{GARDENER}.zlib", zlib.compress(PLAIN), ["zlib"], "etcd-backup-restore", id="Gardener with zlib"
         ),
         pytest.param(
-            "x.gz", gzip.compress(zipped(WITH_CHECKSUM), mtime=0), "gzip,zip", "etcd", id="the only database of a zip"
+            f"prod-{TAKEN_ISO}.snap.zst.age", encrypted(zstd(PLAIN)), ["age", "zstd"], "talos", id="talos-backup"
         ),
-        pytest.param(K3S, PLAIN + b"\n", "padded", "k3s", id="a newline behind it"),
-        pytest.param(K3S, PLAIN + b"\r\n", "padded", "k3s", id="a line end of Windows behind it"),
-        pytest.param(K3S, PLAIN + b"\x1a", "padded", "k3s", id="Ctrl-Z behind it"),
-        pytest.param(K3S, PLAIN + b"Snapshot saved at etcd.db\n", "padded", "k3s", id="a message behind it"),
-        pytest.param(K3S, PLAIN + bytes(512), "padded", "k3s", id="a block of zeros behind it"),
-        pytest.param(K3S, PLAIN + bytes(2 << 20), "padded", "k3s", id="filled up by a tape"),
-        pytest.param(K3S, PLAIN + b"\xff" * 4064, "padded", "k3s", id="filled up by flash memory"),
-        pytest.param(K3S, FORM % PLAIN, "framed", "k3s", id="in an uploaded form"),
-        pytest.param(K3S, FORM % GZIPPED, "framed,gzip", "k3s", id="compressed in a form"),
+        pytest.param("x.gz.zst", zstd(GZIPPED), ["zstd", "gzip"], "etcd", id="compressed twice"),
         pytest.param(
-            K3S, b"HTTP/1.1 200 OK\r\nServer: x\r\n\r\n" + GZIPPED, "framed,gzip", "k3s", id="in an HTTP answer"
+            "x.gz", gzip.compress(tarred(WITH_CHECKSUM), mtime=0), ["gzip", "tar"], "etcd", id="tar with one database"
         ),
-        pytest.param(K3S, b'Defaulted container "etcd"\n' + PLAIN, "framed", "k3s", id="behind a note of kubectl"),
-        pytest.param(K3S, GZIPPED + b"\r\n", "gzip", "k3s", id="a newline behind gzip"),
-        pytest.param(K3S, bz2.compress(PLAIN) + b"\r\n", "bzip2", "k3s", id="a newline behind bzip2"),
-        pytest.param(K3S, lzma.compress(PLAIN, preset=0) + b"\r\n", "xz", "k3s", id="a newline behind xz"),
-        pytest.param(K3S, zlib.compress(PLAIN) + b"\r\n", "zlib", "k3s", id="a newline behind zlib"),
-        pytest.param(K3S, zstd(PLAIN) + b"\r\n", "zstd", "k3s", id="a newline behind zstd"),
+        pytest.param(
+            "x.gz", gzip.compress(zipped(WITH_CHECKSUM), mtime=0), ["gzip", "zip"], "etcd", id="zip with one database"
+        ),
+        pytest.param(K3S, PLAIN + b"\n", ["padded"], "k3s", id="trailing newline"),
+        pytest.param(K3S, PLAIN + b"\r\n", ["padded"], "k3s", id="trailing CRLF"),
+        pytest.param(K3S, PLAIN + b"\x1a", ["padded"], "k3s", id="trailing Ctrl-Z"),
+        pytest.param(K3S, PLAIN + b"Snapshot saved at etcd.db\n", ["padded"], "k3s", id="trailing message"),
+        pytest.param(K3S, PLAIN + bytes(512), ["padded"], "k3s", id="trailing block of zeros"),
+        pytest.param(K3S, PLAIN + bytes(2 << 20), ["padded"], "k3s", id="tape padding"),
+        pytest.param(K3S, PLAIN + b"\xff" * 4064, ["padded"], "k3s", id="flash memory padding"),
+        pytest.param(K3S, FORM % PLAIN, ["framed"], "k3s", id="multipart form"),
+        pytest.param(K3S, FORM % GZIPPED, ["framed", "gzip"], "k3s", id="gzip in a multipart form"),
+        pytest.param(
+            K3S, b"HTTP/1.1 200 OK\r\nServer: x\r\n\r\n" + GZIPPED, ["framed", "gzip"], "k3s", id="HTTP response"
+        ),
+        pytest.param(K3S, b'Defaulted container "etcd"\n' + PLAIN, ["framed"], "k3s", id="leading kubectl message"),
+        pytest.param(K3S, GZIPPED + b"\r\n", ["gzip"], "k3s", id="newline after gzip"),
+        pytest.param(K3S, bz2.compress(PLAIN) + b"\r\n", ["bzip2"], "k3s", id="newline after bzip2"),
+        pytest.param(K3S, lzma.compress(PLAIN, preset=0) + b"\r\n", ["xz"], "k3s", id="newline after xz"),
+        pytest.param(K3S, zlib.compress(PLAIN) + b"\r\n", ["zlib"], "k3s", id="newline after zlib"),
+        pytest.param(K3S, zstd(PLAIN) + b"\r\n", ["zstd"], "k3s", id="newline after zstd"),
     ],
 )
-def test_same_database_arrives_proven(world: ImportWorld, name: str, body: bytes, layers: str, platform: str) -> None:
-    """The file is only read: Rancher once truncated the backup that it restored from (rancher #18599)."""
-    file = world.file(body, name)
+def test_imports_and_verifies_each_supported_format(
+    env: FakeEnvironment, name: str, body: bytes, layers: list[str], platform: str
+) -> None:
+    """The file must not be modified. Rancher once truncated the backup that it was restoring (rancher #18599)."""
+    file = write_file(env, body, name)
     file.chmod(0o400)
     before = file_traces(file)
 
-    outcome = world.import_file(file)
+    outcome = run_import(env, file)
 
-    [found] = world.catalog.snapshots
-    manifest, source = found.manifest, found.manifest.source
-    assert (outcome.is_new, found.is_verified) == (True, True)
-    assert ",".join(outcome.layers) == manifest.labels["import.layers"] == layers
-    assert {proof.level for proof in found.verifications} == {VerificationLevel.STORED, VerificationLevel.INTACT}
-    assert (manifest.plain_digest, manifest.trailer_digest) == (DIGEST, Digest.of_sha256(PLAIN[-32:]))
-    assert (source.kind, source.platform, source.original_name) == ("import", platform, name)
-    assert (manifest.database.revision, manifest.database.live_keys) == (301, 300)
+    [imported] = env.catalog.snapshots
+    manifest = imported.manifest
+    source = imported.manifest.source
+    assert outcome.is_new
+    assert imported.is_verified
+    assert list(outcome.layers) == layers
+    assert manifest.labels["import.layers"] == ",".join(layers)
+    assert {verification.level for verification in imported.verifications} == {
+        VerificationLevel.STORED,
+        VerificationLevel.INTACT,
+    }
+    assert manifest.plain_digest == DIGEST
+    assert manifest.trailer_digest == Digest.of_sha256(PLAIN[-32:])
+    assert source.kind == "import"
+    assert source.platform == platform
+    assert source.original_name == name
+    assert manifest.database.revision == 301
+    assert manifest.database.live_keys == 300
     assert [member.name for member in manifest.topology] == ["m1"]
     assert manifest.labels["import.trailer"] == "original"
-    assert (world.scratch.left_behind, file_traces(file)) == ([], before)
+    assert env.scratch.left_behind == []
+    assert file_traces(file) == before
 
 
-def with_lease() -> bytes:
+def database_with_lease() -> bytes:
     database = EtcdDatabase.of_keys(30)
     database.put(b"/registry/leases/kube-node-lease/cp1", b'{"spec":{"renewTime":"2023-08-20T10:00:00.000000Z"}}')
     return database.to_bytes()
@@ -165,90 +192,114 @@ def with_lease() -> bytes:
 @pytest.mark.parametrize(
     ("name", "body", "at", "origin", "warning"),
     [
-        pytest.param(K3S, PLAIN, TAKEN, "name", "", id="Unix seconds in the name"),
-        pytest.param(f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), TAKEN, "name", "", id="a name with suffixes"),
-        pytest.param("snapshot_2023-08-20_100000.db", PLAIN, TAKEN, "name", "UTC", id="a name without a zone"),
+        pytest.param(K3S, PLAIN, TAKEN_AT, "name", "", id="Unix seconds in the name"),
         pytest.param(
-            "snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", PLAIN, TAKEN, "name", "--force", id="a name that warns"
+            f"prod-{TAKEN_ISO}.snap.zst.age", encrypted(zstd(PLAIN)), TAKEN_AT, "name", "", id="name with suffixes"
         ),
-        pytest.param("etcd-2026-08-20T12:00:09Z.db", PLAIN, NOON, "present", "future", id="a name that is ahead"),
-        pytest.param("backup.zip", zipped({K3S: PLAIN}), TAKEN, "name", "", id="the name inside a renamed archive"),
+        pytest.param("snapshot_2023-08-20_100000.db", PLAIN, TAKEN_AT, "name", "UTC", id="name without a time zone"),
+        pytest.param(
+            "snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db",
+            PLAIN,
+            TAKEN_AT,
+            "name",
+            "--force",
+            id="name marked as possibly dirty",
+        ),
+        pytest.param("etcd-2026-08-20T12:00:09Z.db", PLAIN, NOON, "present", "future", id="future time in the name"),
+        pytest.param("backup.zip", zipped({K3S: PLAIN}), TAKEN_AT, "name", "", id="name inside a renamed archive"),
         pytest.param(
             "for-2026-08-20T11:00:00Z.tar",
-            tarred({f"etcd-{ISO}.db": PLAIN}),
-            TAKEN,
+            tarred({f"etcd-{TAKEN_ISO}.db": PLAIN}),
+            TAKEN_AT,
             "name",
             "",
-            id="not the day of packing",
+            id="inner name overrides the archive name",
         ),
-        pytest.param("backup.db", with_lease(), TAKEN, "database", "", id="the newest Lease"),
+        pytest.param("backup.db", database_with_lease(), TAKEN_AT, "database", "", id="newest Lease"),
         pytest.param(
-            "backup.tar", tarred({"etcd.db": PLAIN}, written_at=UNIX), TAKEN, "file", "", id="what tar remembers"
+            "backup.tar", tarred({"etcd.db": PLAIN}, written_at=TAKEN_UNIX), TAKEN_AT, "file", "", id="tar header"
         ),
-        pytest.param("backup.gz", gzip.compress(PLAIN, mtime=UNIX), TAKEN, "file", "", id="what gzip remembers"),
-        pytest.param("backup.db", PLAIN, COPIED, "file", "modification time", id="else the date of the file"),
+        pytest.param("backup.gz", gzip.compress(PLAIN, mtime=TAKEN_UNIX), TAKEN_AT, "file", "", id="gzip header"),
+        pytest.param(
+            "backup.db", PLAIN, MODIFIED_AT, "file", "modification time", id="modification time as a fallback"
+        ),
     ],
 )
-def test_time_is_told_by(world: ImportWorld, name: str, body: bytes, at: datetime, origin: str, warning: str) -> None:
-    outcome = world.import_file(world.file(body, name))
+def test_determines_when_the_backup_was_taken(
+    env: FakeEnvironment, name: str, body: bytes, at: datetime, origin: str, warning: str
+) -> None:
+    outcome = run_import(env, write_file(env, body, name))
 
-    assert (outcome.snapshot.taken_at, outcome.snapshot.manifest.labels["import.taken_at"]) == (at, origin)
+    assert outcome.snapshot.taken_at == at
+    assert outcome.snapshot.manifest.labels["import.taken_at"] == origin
     assert warning in "".join(outcome.warnings)
 
 
-def test_what_is_said_counts_more_than_names(world: ImportWorld) -> None:
-    outcome = world.import_file(world.file(name=K3S), taken_at=COPIED, platform="rke2", labels={"team": "blue"})
+def test_explicit_options_override_the_file_name(env: FakeEnvironment) -> None:
+    request = replace(REQUEST, taken_at=MODIFIED_AT, platform="rke2", labels={"team": "blue"})
+
+    outcome = run_import(env, write_file(env, name=K3S), request)
 
     manifest = outcome.snapshot.manifest
-    assert (manifest.taken_at, manifest.source.platform, manifest.labels["team"]) == (COPIED, "rke2", "blue")
+    assert manifest.taken_at == MODIFIED_AT
+    assert manifest.source.platform == "rke2"
+    assert manifest.labels["team"] == "blue"
 
 
-def test_old_backup_never_becomes_the_newest(world: ImportWorld) -> None:
-    """Copied today, without a time in its name: it is refused with the line to write, and imported with it."""
-    world.plant(snapshot("2026-08-20 03:00", revision=900))
-    file = world.file(name="old backup.db", changed_at=NOON)
+def test_recently_copied_old_backup_requires_an_explicit_time(env: FakeEnvironment) -> None:
+    """Its modification time would otherwise make it the newest snapshot."""
+    env.plant(snapshot("2026-08-20 03:00", revision=900))
+    file = write_file(env, name="old backup.db", modified_at=NOON)
 
     with pytest.raises(errors.TimeUnknown) as caught:
-        world.import_file(file)
+        run_import(env, file)
 
     assert caught.value.subject == "old backup.db"
     assert f"etcd-dr snapshot import --taken-at TIME '{file}'" in caught.value.next_step
-    assert len(world.catalog.snapshots) == 1
-    assert world.import_file(file, taken_at=TAKEN).is_new
-    assert world.catalog.newest.manifest.database.revision == 900
+    assert len(env.catalog.snapshots) == 1
+    assert run_import(env, file, replace(REQUEST, taken_at=TAKEN_AT)).is_new
+    assert env.catalog.newest.manifest.database.revision == 900
 
 
-def test_old_backup_that_came_first_is_overtaken(world: ImportWorld) -> None:
-    """Into an empty store it went with the date of its copy; a newer state with an older date shows the truth."""
-    old = world.import_file(world.file(changed_at=NOON)).snapshot
-    newer = world.plant(snapshot("2026-08-20 03:00", revision=900))
+def test_backup_dated_by_modification_time_sorts_before_a_higher_revision(env: FakeEnvironment) -> None:
+    """An empty store accepts the modification time.
 
-    assert [each.id for each in world.catalog.snapshots] == [old.id, newer.id]
-    assert select(world.catalog, parse_time_selector("2026-08-20T12:00Z")).snapshot == world.catalog.newest
+    An earlier snapshot with a higher revision shows that it is wrong.
+    """
+    old = run_import(env, write_file(env, modified_at=NOON)).snapshot
+    newer = env.plant(snapshot("2026-08-20 03:00", revision=900))
+
+    assert [entry.id for entry in env.catalog.snapshots] == [old.id, newer.id]
+    assert select(env.catalog, parse_time_selector("2026-08-20T12:00Z")).snapshot == env.catalog.newest
 
 
-def test_same_database_is_imported_once_unless_its_copy_is_damaged(world: ImportWorld) -> None:
-    """In whatever envelope it comes again. The time is part of its id, so another one needs a new import."""
-    first = world.import_file(world.file()).snapshot
+def test_same_database_is_imported_once_unless_its_copy_is_damaged(env: FakeEnvironment) -> None:
+    """Duplicates are detected in any format. The time is part of the ID, so changing it requires a new import."""
+    first = run_import(env, write_file(env)).snapshot
 
-    again = [world.import_file(world.file(GZIPPED, f"{GARDENER}.gz")), world.import_file(world.file(RAW, "db"))]
-    dated = world.import_file(world.file(), taken_at=TAKEN)
-    assert [(each.is_new, each.snapshot.id) for each in (*again, dated)] == [(False, first.id)] * 3
+    duplicates = [
+        run_import(env, write_file(env, GZIPPED, f"{GARDENER}.gz")),
+        run_import(env, write_file(env, RAW, "db")),
+    ]
+    dated = run_import(env, write_file(env), replace(REQUEST, taken_at=TAKEN_AT))
+    assert [(outcome.is_new, outcome.snapshot.id) for outcome in (*duplicates, dated)] == [(False, first.id)] * 3
     assert f"etcd-dr snapshot delete {first.id}" in dated.warnings[-1]
-    assert len(world.catalog.snapshots) == 1
+    assert len(env.catalog.snapshots) == 1
 
-    world.store.flip_bit(world.layout.data(first.id), offset=100)
-    world.verify(first)
-    repaired = world.import_file(world.file())
-    assert (repaired.is_new, repaired.snapshot.id) == (True, world.catalog.newest_verified.id)
+    env.store.flip_bit(env.layout.data(first.id), offset=100)
+    env.verify(first)
+    repaired = run_import(env, write_file(env))
+    assert repaired.is_new
+    assert repaired.snapshot.id == env.catalog.newest_verified.id
 
 
-def test_database_without_a_trailer_gets_one(world: ImportWorld) -> None:
-    """What is stored then is what etcd would have sent, so it restores without --skip-hash-check."""
-    outcome = world.import_file(world.file(RAW, "db"))
+def test_appends_a_missing_checksum_trailer(env: FakeEnvironment) -> None:
+    """The result is identical to a snapshot from etcd, so it can be restored without --skip-hash-check."""
+    outcome = run_import(env, write_file(env, RAW, "db"))
 
     manifest = outcome.snapshot.manifest
-    assert (manifest.plain_digest, manifest.database.size_bytes) == (DIGEST, len(PLAIN))
+    assert manifest.plain_digest == DIGEST
+    assert manifest.database.size_bytes == len(PLAIN)
     assert manifest.labels["import.trailer"] == "appended"
     assert "no checksum" in "".join(outcome.warnings)
     assert "appended" in outcome.snapshot.verifications[1].detail
@@ -257,46 +308,57 @@ def test_database_without_a_trailer_gets_one(world: ImportWorld) -> None:
 @pytest.mark.parametrize(
     "body",
     [
-        pytest.param(PLAIN, id="a snapshot"),
-        pytest.param(RAW, id="a database"),
-        pytest.param(RAW + bytes(16 << 10), id="one that grew ahead of its pages"),
+        pytest.param(PLAIN, id="snapshot"),
+        pytest.param(RAW, id="database"),
+        pytest.param(RAW + bytes(16 << 10), id="database with preallocated space"),
     ],
 )
-def test_what_was_imported_verifies_from_the_store(world: ImportWorld, body: bytes) -> None:
-    outcome = world.import_file(world.file(body))
+def test_imported_snapshot_passes_verification(env: FakeEnvironment, body: bytes) -> None:
+    outcome = run_import(env, write_file(env, body))
 
-    assert (outcome.layers, world.progress.phases[:1]) == ((), ["hashing"])
-    assert world.progress.count_bytes >= len(body)
-    verified = world.verify(outcome.snapshot)
-    assert not any((verified.is_damaged, verified.skipped))
+    assert outcome.layers == ()
+    assert env.progress.phases[:1] == ["hashing"]
+    assert env.progress.count_bytes >= len(body)
+    verified = env.verify(outcome.snapshot)
+    assert not verified.is_damaged
+    assert not verified.skipped
     assert verified.snapshot.level is VerificationLevel.INTACT
 
 
 @pytest.mark.parametrize(
     ("key", "body", "platform"),
     [
-        pytest.param(f"talos/prod-{ISO}.snap.zst", zstd(PLAIN), "talos", id="the name tells the time"),
-        pytest.param(f"backups/etcd/main/{ISO}-001038/etcd.backup.gz", GZIPPED, "kops", id="the folder tells the time"),
+        pytest.param(f"talos/prod-{TAKEN_ISO}.snap.zst", zstd(PLAIN), "talos", id="time in the file name"),
+        pytest.param(
+            f"backups/etcd/main/{TAKEN_ISO}-001038/etcd.backup.gz", GZIPPED, "kops", id="time in the folder name"
+        ),
     ],
 )
-def test_object_of_the_store_is_imported_and_stays(world: ImportWorld, key: str, body: bytes, platform: str) -> None:
+def test_imports_an_object_from_the_store_and_keeps_the_original(
+    env: FakeEnvironment, key: str, body: bytes, platform: str
+) -> None:
     with pytest.raises(errors.ObjectMissing):
-        world.import_object(key)
-    world.store.plant(key, body)
+        import_object(key, REQUEST, env.catalog, dependencies=with_real_decoder(env))
+    env.store.plant(key, body)
 
-    manifest = world.import_object(key).snapshot.manifest
+    manifest = import_object(key, REQUEST, env.catalog, dependencies=with_real_decoder(env)).snapshot.manifest
 
     source = manifest.source
-    assert (manifest.taken_at, source.platform, source.original_name) == (TAKEN, platform, Path(key).name)
-    assert (world.store.body(key), world.scratch.left_behind) == (body, [])
+    assert manifest.taken_at == TAKEN_AT
+    assert source.platform == platform
+    assert source.original_name == Path(key).name
+    assert env.store.body(key) == body
+    assert env.scratch.left_behind == []
 
 
-def test_members_that_the_cluster_never_had_are_a_warning(world: ImportWorld) -> None:
-    """The cluster id is not in the file, so this is the only hint at a file from elsewhere."""
-    stranger = TopologyMember(id="1", name="z9", peer_urls=("https://z9.example:2380",), client_urls=())
-    world.plant(Snapshot.of(snapshot("2026-08-19").manifest.replace(topology=(stranger,))))
+def test_warns_if_the_backup_has_unknown_members(env: FakeEnvironment) -> None:
+    """The file has no cluster ID, so only the members can indicate that it belongs to another cluster."""
+    other_member = TopologyMember(id="1", name="z9", peer_urls=("https://z9.example:2380",), client_urls=())
+    env.plant(Snapshot.of(snapshot("2026-08-19").manifest.replace(topology=(other_member,))))
 
-    assert any("(m1)" in each and "different cluster" in each for each in world.import_file(world.file()).warnings)
+    outcome = run_import(env, write_file(env))
+
+    assert any("(m1)" in warning and "different cluster" in warning for warning in outcome.warnings)
 
 
 WRAPPED = {"gzip": GZIPPED, "zstd": zstd(PLAIN), "age": encrypted(PLAIN), "zip": zipped({"db": PLAIN})}
@@ -305,34 +367,36 @@ WRAPPED = {"gzip": GZIPPED, "zstd": zstd(PLAIN), "age": encrypted(PLAIN), "zip":
 @pytest.mark.parametrize(
     "body",
     [
-        pytest.param(flipped(PLAIN, MIDDLE), id="a bit in a page"),
-        pytest.param(flipped(PLAIN, -1), id="a bit in the trailer"),
+        pytest.param(flipped(PLAIN, MIDDLE), id="flipped bit in a page"),
+        pytest.param(flipped(PLAIN, -1), id="flipped bit in the trailer"),
         pytest.param(PLAIN[:-4096], id="a page is missing"),
         pytest.param(PLAIN[:MIDDLE], id="half is missing"),
-        pytest.param(PLAIN[:-31], id="the trailer is cut"),
+        pytest.param(PLAIN[:-31], id="truncated trailer"),
         pytest.param(bytes(4096) + PLAIN[4096:], id="the first page is zeros"),
         pytest.param(PLAIN[:8192].ljust(len(PLAIN), b"\0"), id="all but the first pages are zeros"),
         pytest.param(PLAIN * 2, id="a script appended a second snapshot"),
-        pytest.param(flipped(PLAIN, -40) + bytes(4064), id="zeros fill up the page of a wrong trailer"),
-        pytest.param(flipped(PLAIN, -40) + b"\xff" * 4064, id="ones fill up the page of a wrong trailer"),
+        pytest.param(flipped(PLAIN, -40) + bytes(4064), id="checksum mismatch, padded to a page with zeros"),
+        pytest.param(flipped(PLAIN, -40) + b"\xff" * 4064, id="checksum mismatch, padded to a page with ones"),
         pytest.param(
             struct.pack("<I", 4096).join(WRAPPED["zip"].rsplit(struct.pack("<I", len(PLAIN)), 1)),
-            id="a zip lies about its size",
+            id="wrong size in the zip directory",
         ),
-        *[pytest.param(body[:-100], id=f"{layer} was cut") for layer, body in WRAPPED.items()],
+        *[pytest.param(body[:-100], id=f"truncated {layer}") for layer, body in WRAPPED.items()],
     ],
 )
-def test_damaged_file_is_refused(world: ImportWorld, body: bytes) -> None:
-    world.refuses(world.file(body), SnapshotDamaged)
+def test_rejects_a_damaged_file(env: FakeEnvironment, body: bytes) -> None:
+    assert_import_fails(env, write_file(env, body), SnapshotDamaged)
 
 
 @pytest.mark.parametrize(
-    ("name", "body", "words"),
+    ("name", "body", "message"),
     [
-        pytest.param("empty.db", b"", "empty", id="nothing"),
-        pytest.param(f"{DELTA}.gz", gzip.compress(b'[{"etcdEvent":{}}]'), "delta snapshot", id="a delta, compressed"),
-        pytest.param(DELTA, b"\1\2\3\4", "delta snapshot", id="a delta, by its name"),
-        pytest.param(f"{GARDENER}.Z", b"\1\2\3\4\5" * 99, "LZW", id="LZW, by its name"),
+        pytest.param("empty.db", b"", "empty", id="empty file"),
+        pytest.param(
+            f"{DELTA}.gz", gzip.compress(b'[{"etcdEvent":{}}]'), "delta snapshot", id="compressed delta snapshot"
+        ),
+        pytest.param(DELTA, b"\1\2\3\4", "delta snapshot", id="delta snapshot detected by name"),
+        pytest.param(f"{GARDENER}.Z", b"\1\2\3\4\5" * 99, "LZW", id="LZW detected by name"),
         pytest.param(
             "0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot", id="a raft snapshot"
         ),
@@ -340,12 +404,12 @@ def test_damaged_file_is_refused(world: ImportWorld, body: bytes) -> None:
         pytest.param("two.zip", zipped({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a zip of two databases"),
         pytest.param("two.tar", tarred({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a tar of two databases"),
         pytest.param("none.zip", zipped({}), "0 files", id="an empty zip"),
-        pytest.param("deep.zst", zstd(zstd(zstd(zstd(zstd(b"x"))))), "layers", id="too many envelopes"),
+        pytest.param("deep.zst", zstd(zstd(zstd(zstd(zstd(b"x"))))), "layers", id="too many layers"),
         pytest.param(
             "inside.zst",
             zstd(b"nothing but a text"),
             "the file is not an etcd snapshot: it is a text file (inside zstd)",
-            id="a text in an envelope",
+            id="compressed text",
         ),
         pytest.param(
             "etcd.db.enc",
@@ -355,110 +419,127 @@ def test_damaged_file_is_refused(world: ImportWorld, body: bytes) -> None:
         ),
     ],
 )
-def test_other_file_is_refused_with_its_name_and_advice(world: ImportWorld, name: str, body: bytes, words: str) -> None:
-    error = world.refuses(world.file(body, name), UnsupportedFormat)
+def test_rejects_an_unsupported_file_with_its_name_and_a_hint(
+    env: FakeEnvironment, name: str, body: bytes, message: str
+) -> None:
+    error = assert_import_fails(env, write_file(env, body, name), UnsupportedFormat)
 
-    assert (words in str(error), name in str(error), bool(error.next_step)) == (True, True, True), error
+    assert message in str(error)
+    assert name in str(error)
+    assert error.next_step
     with pytest.raises(UnsupportedFormat):
-        world.inspect(world.file(body, name))
+        inspect(env, write_file(env, body, name))
 
 
-@rows("body", {**WRAPPED, "a bomb": zstd(bytes(8 << 20))})
-def test_nothing_is_unpacked_beyond_the_limit(world: ImportWorld, body: bytes) -> None:
+@pytest.mark.parametrize(
+    "body",
+    [
+        *[pytest.param(body, id=layer) for layer, body in WRAPPED.items()],
+        pytest.param(zstd(bytes(8 << 20)), id="decompression bomb"),
+    ],
+)
+def test_unpacking_stops_at_the_size_limit(env: FakeEnvironment, body: bytes) -> None:
+    file = write_file(env, body)
     limit = len(PLAIN) - 1
 
     with pytest.raises(SnapshotDamaged):
-        world.inspect(world.file(body), limit_bytes=limit)
-    assert world.refuses(world.file(body), SnapshotDamaged, limit_bytes=limit).context["limit_bytes"] == limit
+        inspect_file(file, dependencies=with_real_decoder(env), limit_bytes=limit)
+    error = assert_import_fails(env, file, SnapshotDamaged, request=replace(REQUEST, limit_bytes=limit))
+
+    assert error.context["limit_bytes"] == limit
 
 
-def test_without_the_right_identity_nothing_is_imported(world: ImportWorld) -> None:
-    world.identities = ()
-    world.refuses(world.file(WRAPPED["age"]), errors.IdentityMissing)
+def test_encrypted_file_requires_the_matching_identity(env: FakeEnvironment) -> None:
+    file = write_file(env, WRAPPED["age"])
 
-    world.identities = (pyrage.x25519.Identity.generate(),)
-    world.refuses(world.file(WRAPPED["age"]), errors.DecryptionFailed)
-
-
-def test_what_is_no_regular_file_is_unreadable(world: ImportWorld) -> None:
-    """Opening a pipe would wait for a writer that may never come."""
-    os.mkfifo(world.directory / "pipe")
-
-    world.refuses(world.directory / "none.db", errors.FileUnreadable)
-    assert "member/snap/db" in world.refuses(world.directory, errors.FileUnreadable).next_step
-    assert "not a regular file" in world.refuses(world.directory / "pipe", errors.FileUnreadable).message
+    assert_import_fails(env, file, errors.IdentityMissing, identity=None)
+    assert_import_fails(env, file, errors.DecryptionFailed, identity=pyrage.x25519.Identity.generate())
 
 
-def test_full_scratch_disk_ends_the_import(world: ImportWorld) -> None:
-    world.scratch.capacity_bytes = 10_000
+def test_rejects_a_path_that_is_not_a_regular_file(env: FakeEnvironment) -> None:
+    """Opening a named pipe could block forever."""
+    os.mkfifo(env.directory / "pipe")
 
-    world.refuses(world.file(GZIPPED), errors.LocalStorageFull)
+    assert_import_fails(env, env.directory / "none.db", errors.FileUnreadable)
+    assert "member/snap/db" in assert_import_fails(env, env.directory, errors.FileUnreadable).next_step
+    assert "not a regular file" in assert_import_fails(env, env.directory / "pipe", errors.FileUnreadable).message
+
+
+def test_import_fails_if_the_scratch_disk_is_full(env: FakeEnvironment) -> None:
+    env.scratch.capacity_bytes = 10_000
+
+    assert_import_fails(env, write_file(env, GZIPPED), errors.LocalStorageFull)
 
 
 @pytest.mark.parametrize("operation", ["begin_upload", "write", "commit", "put"])
-def test_store_that_fails_at_the_data_or_a_proof_is_left_empty(world: ImportWorld, operation: str) -> None:
-    world.store.fail(operation, errors.StoreUnreachable("connection reset"))
+def test_store_error_leaves_no_objects(env: FakeEnvironment, operation: str) -> None:
+    env.store.fail(operation, errors.StoreUnreachable("connection reset"))
 
-    world.refuses(world.file(), errors.StoreUnreachable)
+    assert_import_fails(env, write_file(env), errors.StoreUnreachable)
 
 
-def test_file_that_changes_while_it_is_imported_is_refused(world: ImportWorld) -> None:
-    """A copy in progress, or a live database: what was examined is not what would be stored."""
+def test_rejects_a_file_that_changes_during_the_import(env: FakeEnvironment) -> None:
+    """With a live database or an unfinished copy, the stored data would differ from the verified data."""
 
     def change(operation: str, key: str) -> None:
-        world.store.faults.on_chunk = None
-        world.file(flipped(PLAIN, MIDDLE))
+        env.store.faults.on_chunk = None
+        write_file(env, flipped(PLAIN, MIDDLE))
 
-    world.store.faults.on_chunk = change
-    # The first piece leaves this encoder before the file is read to its end.
-    world.encoder = FakeEncoder(compress=False, recipients=("age1alice",))
+    env.store.faults.on_chunk = change
+    # Without compression, the encoder emits its first chunk before it has read the entire file.
+    env.encoder = FakeEncoder(compress=False, recipients=("age1alice",))
 
-    assert "changed during the import" in world.refuses(world.file(), SnapshotDamaged).message
+    assert "changed during the import" in assert_import_fails(env, write_file(env), SnapshotDamaged).message
 
 
-def test_stop_ends_unpacking_and_examining(world: ImportWorld) -> None:
-    world.cancellation.cancel("SIGTERM")
+def test_import_and_inspection_can_be_canceled(env: FakeEnvironment) -> None:
+    env.cancellation.cancel("SIGTERM")
 
-    world.refuses(world.file(GZIPPED), errors.Cancelled)
+    assert_import_fails(env, write_file(env, GZIPPED), errors.Cancelled)
     with pytest.raises(errors.Cancelled):
-        world.inspect(world.file())
+        inspect(env, write_file(env))
 
 
-def test_status_describes_a_snapshot_in_any_envelope(world: ImportWorld) -> None:
-    plain = world.inspect(world.file())
-    assert world.scratch.expected == []
-    wrapped = world.inspect(world.file(zstd(GZIPPED)))
+def test_inspection_gives_the_same_result_for_a_compressed_file(env: FakeEnvironment) -> None:
+    plain = inspect(env, write_file(env))
+    assert env.scratch.expected == []
+    wrapped = inspect(env, write_file(env, zstd(GZIPPED)))
 
-    found = plain.examination
-    assert (plain.layers, plain.plain_bytes) == ((), len(PLAIN))
-    assert (found.status.revision, found.status.live_key_count) == (301, 300)
-    assert (found.trailer.matches, found.trailer.digest) == (True, PLAIN[-32:].hex())
-    assert (wrapped.layers, wrapped.examination, world.scratch.left_behind) == (("zstd", "gzip"), found, [])
+    examination = plain.examination
+    assert plain.layers == ()
+    assert plain.plain_bytes == len(PLAIN)
+    assert examination.status.revision == 301
+    assert examination.status.live_key_count == 300
+    assert examination.trailer.matches
+    assert examination.trailer.digest == PLAIN[-32:].hex()
+    assert wrapped.layers == ("zstd", "gzip")
+    assert wrapped.examination == examination
+    assert env.scratch.left_behind == []
 
 
 @pytest.mark.parametrize(
     ("name", "body", "kind", "intact", "restorable"),
     [
-        pytest.param("backup.db.part", PLAIN, FileFormat.SNAPSHOT, True, True, id="a part file may be whole"),
-        pytest.param(
-            f"{0:016}-{0:016}.wal", PLAIN, FileFormat.SNAPSHOT, True, True, id="a name of a log is not believed"
-        ),
-        pytest.param("backup.db.gz", PLAIN, FileFormat.SNAPSHOT, True, True, id="nor one of gzip"),
-        pytest.param(DELTA, PLAIN, FileFormat.SNAPSHOT, True, True, id="nor one of a delta"),
+        pytest.param("backup.db.part", PLAIN, FileFormat.SNAPSHOT, True, True, id="complete .part file"),
+        pytest.param(f"{0:016}-{0:016}.wal", PLAIN, FileFormat.SNAPSHOT, True, True, id="misleading WAL name"),
+        pytest.param("backup.db.gz", PLAIN, FileFormat.SNAPSHOT, True, True, id="misleading gzip name"),
+        pytest.param(DELTA, PLAIN, FileFormat.SNAPSHOT, True, True, id="misleading delta name"),
         pytest.param("db", RAW, FileFormat.DATABASE, True, False, id="a raw database needs --skip-hash-check"),
-        pytest.param("backup.db", flipped(PLAIN, MIDDLE), FileFormat.SNAPSHOT, False, False, id="a bit flipped"),
-        pytest.param(
-            "backup.db", PLAIN[:-5], FileFormat.TRUNCATED_DATABASE, False, False, id="a part of the trailer is lost"
-        ),
+        pytest.param("backup.db", flipped(PLAIN, MIDDLE), FileFormat.SNAPSHOT, False, False, id="flipped bit"),
+        pytest.param("backup.db", PLAIN[:-5], FileFormat.TRUNCATED_DATABASE, False, False, id="truncated trailer"),
     ],
 )
-def test_status(world: ImportWorld, name: str, body: bytes, kind: FileFormat, intact: bool, restorable: bool) -> None:
-    found = world.inspect(world.file(body, name))
+def test_inspection_classifies_a_file_by_its_content(
+    env: FakeEnvironment, name: str, body: bytes, kind: FileFormat, intact: bool, restorable: bool
+) -> None:
+    inspected = inspect(env, write_file(env, body, name))
 
-    assert (found.kind.format, found.examination.is_intact, found.is_restorable) == (kind, intact, restorable)
+    assert inspected.kind.format == kind
+    assert inspected.examination.is_intact == intact
+    assert inspected.is_restorable == restorable
 
 
-def test_status_shows_how_broken_a_file_is(world: ImportWorld) -> None:
-    assert world.inspect(world.file(flipped(PLAIN, MIDDLE))).examination.trailer.matches is False
-    assert [each.code for each in world.inspect(world.file(PLAIN[:-5])).examination.errors] == ["file.cut"]
-    assert len(world.inspect(world.file(PLAIN[: MIDDLE + 7])).examination.errors) > 1
+def test_inspection_describes_the_damage(env: FakeEnvironment) -> None:
+    assert inspect(env, write_file(env, flipped(PLAIN, MIDDLE))).examination.trailer.matches is False
+    assert [error.code for error in inspect(env, write_file(env, PLAIN[:-5])).examination.errors] == ["file.cut"]
+    assert len(inspect(env, write_file(env, PLAIN[: MIDDLE + 7])).examination.errors) > 1

@@ -232,7 +232,9 @@ def test_only_the_same_recent_request_on_the_same_cluster_is_resumed(user: Works
 
     job = user.resumable()
     assert job is not None
-    assert (job.id, job.pinned, job.status) == (restore_id, PINNED, UndoJobStatus.UNFINISHED)
+    assert job.id == restore_id
+    assert job.pinned == PINNED
+    assert job.status == UndoJobStatus.UNFINISHED
     assert user.resumable("another request") is None
 
     user.etcd.cluster_id += 1
@@ -360,15 +362,25 @@ def test_undo_is_rejected_for_a_recreated_cluster_with_the_same_id(user: Worksta
         user.undo(restore_id)
 
 
-@pytest.mark.parametrize("problem", ["no store", "no recipient", "missing directory"])
-def test_only_a_destructive_plan_requires_a_usable_store(user: Workstation, problem: str) -> None:
-    if problem == "no store":
-        user.config.clear()
-    elif problem == "no recipient":
-        del user.config["encryption"]
-    else:
-        (user.directory / "main").rmdir()
+def test_only_a_destructive_plan_requires_a_configured_store(user: Workstation) -> None:
+    user.config.clear()
 
+    assert_restore_can_only_create_keys(user)
+
+
+def test_only_a_destructive_plan_requires_a_recipient(user: Workstation) -> None:
+    del user.config["encryption"]
+
+    assert_restore_can_only_create_keys(user)
+
+
+def test_only_a_destructive_plan_requires_the_store_directory(user: Workstation) -> None:
+    (user.directory / "main").rmdir()
+
+    assert_restore_can_only_create_keys(user)
+
+
+def assert_restore_can_only_create_keys(user: Workstation) -> None:
     with pytest.raises((ConfigError, StoreError), match="cannot save the values"):
         user.restore()
     assert user.etcd.values() == BEFORE

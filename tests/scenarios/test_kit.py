@@ -1,8 +1,4 @@
-"""The break-glass kit: what it holds and does not hold, and what its check finds out.
-
-A row of CHECKS has orders for a KitWorld, and the results of the checks that it is about; None: there is no such line.
-A row of PAGES has facts that differ from the usual ones, what RECOVER.md says then, in order, and what it does not say.
-"""
+"""The contents of the break-glass kit, and the checks of `kit check`."""
 
 from __future__ import annotations
 
@@ -28,6 +24,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys, needed_keys
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, TopologyMember
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, NodeUnreachable, StoreMisconfigured, StoreUnreachable, ToolFailed, UsageError
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.programs import StartedProgram
@@ -41,11 +38,10 @@ from fakes.control_plane import FakeControlPlane
 from fakes.restorer import FakeRestorer
 from fakes.throwaway_member import FakeMemberHost
 from real.peers.age_plugin import bech32
-from rows import bend, rows
 
 
 class FakeProgram:
-    """Implements ports.machine.PackedProgram; started, it reports `version`, or raises `fault`."""
+    """A PackedProgram that reports `version` when it is started, or raises `fault`."""
 
     archive = KitArchive("etcd-dr-0.1.0-linux-amd64.tar.gz", ("3.5",), 1000)
 
@@ -65,241 +61,445 @@ class FakeProgram:
             raise self.fault
         yield StartedProgram(self.version, self.restorer)
 
-    def break_down(self) -> None:
-        self.fault = ToolFailed("is for arm64")
 
+class KitChecker:
+    """Checks a kit against fake tools, nodes and keys. Change an attribute to simulate a problem."""
 
-class KitWorld(FakeEnvironment):
-    """A store with one proven snapshot, a kit of it in `kit`, and everything that a check talks to."""
+    def __init__(self, env: FakeEnvironment, kit: Path) -> None:
+        self._env = env
+        self._kit = kit
+        self.restorer = FakeRestorer()
+        self.host = FakeMemberHost()
+        self.program = FakeProgram()
+        self.control_plane: FakeControlPlane | None = FakeControlPlane.of("cp1", "cp2")
+        self.snapshot_interval: timedelta | None = None
+        self._available_keys = NO_KEYS
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, keys=10)
-        self.snapshot = self.take().snapshot
-        self.kit = directory / "kit"
-        self.restorer, self.host, self.program = FakeRestorer(), FakeMemberHost(), FakeProgram()
-        self.keys, self.interval_hours = NO_KEYS, 0
-        self.plane: FakeControlPlane | None = FakeControlPlane.of("cp1", "cp2")
-        self.cp1, self.cp2 = self.plane.node("cp1"), self.plane.node("cp2")
-        self.packed = self.kit / self.program.archive.name
-        self.facts = KitFacts(
-            cluster="prod",
-            store_url="s3://bucket/backups/v1/prod/",
-            store_argument="'s3://bucket/backups/v1/prod/?endpoint=https://s3.example'",
-            created_at=MORNING,
-            created_by="test",
-            tool_version="1.0",
-            recipients=("age1alice",),
-            is_encrypted=True,
-            files=(KitFile("etcd.key", "/etc/etcd-dr/client.key"),),
-            server_version="3.5.30",
-            snapshot_id=str(self.snapshot.id),
-            topology=self.snapshot.manifest.topology,
-        )
-        create_kit(self.facts, "clusters: []\n", self.kit, sink=AtomicFileSink(), program=self.program)
+    def set_identities(self, identities: list[str], *, next_recipients: tuple[str, ...] = ()) -> None:
+        """Set the available private keys, and the recipients that are configured for future snapshots."""
+        self._env.decoder = FakeDecoder(identities=tuple(identities))
+        self._available_keys = AvailableKeys(frozenset(identities), next_recipients=frozenset(next_recipients))
 
-    def hold(self, *identities: str, upcoming: str = "") -> None:
-        """Have these keys at hand, and know of a recipient that the next snapshots are for."""
-        self.decoder = FakeDecoder(identities=identities)
-        self.keys = AvailableKeys(frozenset(identities), next_recipients=frozenset(upcoming.split()))
-
-    def rotate(self, recipient: str) -> None:
-        self.encoder = FakeEncoder(recipients=(recipient,))
-        self.hold(recipient)
-        self.take()
-
-    def lose_store(self) -> None:
-        self.store.fail("list", StoreUnreachable("no route"), times=9)
-
-    def forbid_writing(self) -> None:
-        self.store.fail("guarantees", StoreMisconfigured("read-only"))
-
-    def damage_a_newer_one(self) -> None:
-        self.store.delete(self.layout.data(self.take().snapshot.id))
-
-    def give_3_6(self, *, is_packed: bool = False) -> None:
-        (self.program if is_packed else self).restorer.versions = [EtcdVersion(3, 6, 1)]
-
-    def try_key_file(self, *, opened: int) -> None:
-        trial = KeyFileTrial(name="cp1/etc/kubernetes/enc/enc.yaml", tried=5, opened=opened)
-        changed = self.snapshot.manifest.replace(key_files=(trial,))
-        self.store.plant(self.layout.manifest(self.snapshot.id), canonical_json(changed))
-
-    def leave_lock(self) -> None:
-        held = RecoveryLock(recovery_id="r1", by="ada@bastion", place="/state", since=MORNING)
-        self.store.plant(lock_key(self.layout), canonical_json(held))
-
-    def record_changes(self) -> None:
-        log = RecordedLog(self.archive, self.snapshot, self.database, encoder=self.encoder)
-        self.clock.advance(60)
-        log.store(until=self.clock.now())
-
-    def edit_facts(self, without: str = "", **changed: object) -> None:
-        facts = json.loads((self.kit / "kit.json").read_text()) | changed
-        (self.kit / "kit.json").write_text(json.dumps({name: facts[name] for name in facts if name != without}))
-
-    def check(self) -> dict[str, KitCheck]:
+    def run(self) -> dict[str, KitCheck]:
+        """Return the checks by name."""
         ports = KitPorts(
-            archive=self.archive,
-            decoder=lambda: self.decoder,
+            archive=self._env.archive,
+            decoder=lambda: self._env.decoder,
             restorer=self.restorer,
             host=self.host,
             start_program=self.program.started,
-            check_nodes=lambda: check_node_access(self.plane) if self.plane else (),
-            interval=timedelta(hours=self.interval_hours) or None,
-            available_keys=self.keys,
+            check_nodes=lambda: check_node_access(self.control_plane) if self.control_plane else (),
+            interval=self.snapshot_interval,
+            available_keys=self._available_keys,
         )
-        return {each.name: each for each in check_kit(self.kit, ports=ports)}
+        checks = {check.name: check for check in check_kit(self._kit, ports=ports)}
+        assert "restore tool" in checks, "the tools must be checked even if other checks fail"
+        assert not any(NodeUnreachable.__name__ in check.detail for check in checks.values())
+        return checks
 
 
-def test_whole_kit_passes_but_for_the_drill_that_nobody_made_and_nothing_is_written(world: KitWorld) -> None:
-    before = list(world.store.list(""))
-
-    found = world.check()
-
-    assert {name for name, check in found.items() if check.result is not KitResult.PASSED} == {"drill"}
-    assert {"store", "key", "restore tool", "etcd for drills", "members", "node cp1", "node cp2"} < set(found)
-    assert not {"other recoveries", "log of changes"} & set(found)
-    assert list(world.store.list("")) == before
+@pytest.fixture
+def env(tmp_path: Path) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, keys=10)
 
 
-PASSED, WARNING, FAILED, LEFT_OUT = KitResult.PASSED, KitResult.WARNING, KitResult.FAILED, KitResult.SKIPPED
-CHECKS = {
-    "without a store the tools are asked for all the same": ("lose_store", {"store": FAILED}),
-    "a store that can only be read": ("forbid_writing", {"lock": WARNING}),
-    "no key": ("hold", {"key": FAILED}),
-    "a wrong key is told once": ("hold age1bob", {"key": FAILED, "all snapshots": None}),
-    "the only snapshot has a line of its own": ("hold age1alice", {"all snapshots": None}),
-    "the key fits them all": ("hold age1alice; take", {"all snapshots": PASSED}),
-    "after a rotation older ones need the old key": ("rotate age1bob", {"key": PASSED, "all snapshots": WARNING}),
-    "the right etcdutl is in the archive alone": ("give_3_6", {"restore tool": WARNING}),
-    "no etcdutl": ("restorer.versions=[]; packed.unlink", {"restore tool": FAILED}),
-    "no etcd": ("host.versions=[]", {"etcd for drills": WARNING}),
-    "five hours are no age": ("clock.advance 18000", {"snapshot age": PASSED}),
-    "unless a run comes every two": ("clock.advance 18000; interval_hours=2", {"snapshot age": WARNING}),
-    "more than a day is": ("clock.advance 86401", {"snapshot age": WARNING}),
-    "the newest is damaged": ("damage_a_newer_one", {"newest snapshot": WARNING, "store": PASSED, "key": PASSED}),
-    "a node refuses": ("cp2.deny", {"node cp2": FAILED}),
-    "a node vanishes, and the others are asked": ("cp1.vanish look", {"node cp1": FAILED, "node cp2": PASSED}),
-    "no way to the nodes": ("plane=None", {"nodes": WARNING}),
-    "members that changed make the page old": ("edit_facts peer_urls=\"['https://old:2380']\"", {"members": WARNING}),
-    "the archive is gone": ("packed.unlink", {"archive": WARNING}),
-    "the archive is damaged": ("packed.write_text half", {"archive": WARNING}),
-    "the archive is for another machine": ("program.break_down", {"archive": WARNING}),
-    "the archive is older": ("program.version=0.0.9", {"archive": WARNING}),
-    "the archive lacks the right etcdutl": ("give_3_6 is_packed=True", {"archive": WARNING}),
-    "a kit made without one is not blamed": ("edit_facts archive=None", {"archive": LEFT_OUT}),
-    "nor is one of an earlier version": ("edit_facts without=archive", {"archive": LEFT_OUT}),
-    "the key file opens Secrets": ("try_key_file opened=5", {"encrypted Secrets": PASSED}),
-    "the key file opens none": ("try_key_file opened=0", {"encrypted Secrets": WARNING}),
-    "a recovery was left unfinished": ("leave_lock", {"other recoveries": WARNING}),
-    "the log of changes follows and opens": ("record_changes", {"log of changes": PASSED}),
-    "the log of changes does not open": ("record_changes; hold age1bob", {"log of changes": WARNING}),
-}
+@pytest.fixture
+def snapshot(env: FakeEnvironment) -> Snapshot:
+    """A verified snapshot that is encrypted for age1alice."""
+    return env.take().snapshot
 
 
-@rows("orders, results", CHECKS)
-def test_each_lack_is_found(world: KitWorld, orders: str, results: dict[str, KitResult | None]) -> None:
-    found = bend(world, orders).check()
-
-    assert {name: found[name].result if name in found else None for name in results} == results
-    assert "restore tool" in found
-    assert not any(NodeUnreachable.__name__ in each.detail for each in found.values())
-
-
-def test_check_names_keys_and_commands(world: KitWorld) -> None:
-    upcoming = bend(world, "take; hold age1alice upcoming=age1bob").check()
-    found = bend(world, "rotate age1bob; leave_lock; edit_facts archive=None").check()
-
-    assert "age1bob, which is not available" in upcoming["all snapshots"].detail
-    assert "age1alice" in found["all snapshots"].detail
-    assert "etcd-dr recover status r1" in found["other recoveries"].next_step
-    assert "--archive FILE" in found["archive"].next_step
-
-
-def test_sums_are_those_that_sha256sum_reads_and_changed_or_missing_files_are_told(world: KitWorld) -> None:
-    lines = (world.kit / "SHA256SUMS").read_text().splitlines()
-    names = ("etcd-dr.yaml", "RECOVER.md", "kit.json", world.packed.name)
-    assert set(lines) == {f"{hashlib.sha256((world.kit / name).read_bytes()).hexdigest()}  {name}" for name in names}
-    assert next(check_files(world.kit, ())).result is PASSED
-
-    (world.kit / "etcd-dr.yaml").write_text("clusters: [] # changed")
-    sums, files = check_files(world.kit, (("etcd.key", world.directory / "gone.key"),))
-
-    assert (sums.result, files.result) == (WARNING, FAILED)
-    assert "gone.key (etcd.key)" in files.detail
+@pytest.fixture
+def facts(snapshot: Snapshot) -> KitFacts:
+    return KitFacts(
+        cluster="prod",
+        store_url="s3://bucket/backups/v1/prod/",
+        store_argument="'s3://bucket/backups/v1/prod/?endpoint=https://s3.example'",
+        created_at=MORNING,
+        created_by="test",
+        tool_version="1.0",
+        recipients=("age1alice",),
+        is_encrypted=True,
+        files=(KitFile("etcd.key", "/etc/etcd-dr/client.key"),),
+        server_version="3.5.30",
+        snapshot_id=str(snapshot.id),
+        topology=snapshot.manifest.topology,
+    )
 
 
-def test_kit_is_never_made_over_an_older_one(world: KitWorld) -> None:
+@pytest.fixture
+def kit(facts: KitFacts, tmp_path: Path) -> Path:
+    """The directory of a kit that includes a program archive."""
+    create_kit(facts, "clusters: []\n", tmp_path / "kit", sink=AtomicFileSink(), program=FakeProgram())
+    return tmp_path / "kit"
+
+
+@pytest.fixture
+def checker(env: FakeEnvironment, kit: Path) -> KitChecker:
+    return KitChecker(env, kit)
+
+
+@contextmanager
+def edit_kit_json(kit: Path) -> Iterator[dict[str, object]]:
+    document = json.loads((kit / "kit.json").read_text())
+    yield document
+    (kit / "kit.json").write_text(json.dumps(document))
+
+
+def write_recovery_lock(env: FakeEnvironment) -> None:
+    lock = RecoveryLock(recovery_id="r1", by="ada@bastion", place="/state", since=MORNING)
+    env.store.plant(lock_key(env.layout), canonical_json(lock))
+
+
+def record_changes(env: FakeEnvironment, snapshot: Snapshot) -> None:
+    log = RecordedLog(env.archive, snapshot, env.database, encoder=env.encoder)
+    env.clock.advance(60)
+    log.store(until=env.clock.now())
+
+
+def test_complete_kit_passes_all_checks_except_the_drill_and_writes_nothing(
+    env: FakeEnvironment, checker: KitChecker
+) -> None:
+    before = list(env.store.list(""))
+
+    checks = checker.run()
+
+    assert {name for name, check in checks.items() if check.result is not KitResult.PASSED} == {"drill"}
+    assert {"store", "key", "restore tool", "etcd for drills", "members", "node cp1", "node cp2"} < set(checks)
+    assert not {"other recoveries", "log of changes"} & set(checks)
+    assert list(env.store.list("")) == before
+
+
+def test_fails_if_the_store_is_unreachable(env: FakeEnvironment, checker: KitChecker) -> None:
+    env.store.fail("list", StoreUnreachable("no route"), times=9)
+
+    assert checker.run()["store"].result is KitResult.FAILED
+
+
+def test_warns_if_the_store_is_read_only(env: FakeEnvironment, checker: KitChecker) -> None:
+    env.store.fail("guarantees", StoreMisconfigured("read-only"))
+
+    assert checker.run()["lock"].result is KitResult.WARNING
+
+
+def test_fails_without_a_private_key(checker: KitChecker) -> None:
+    checker.set_identities([])
+
+    assert checker.run()["key"].result is KitResult.FAILED
+
+
+def test_reports_a_wrong_key_only_once(checker: KitChecker) -> None:
+    checker.set_identities(["age1bob"])
+
+    checks = checker.run()
+
+    assert checks["key"].result is KitResult.FAILED
+    assert "all snapshots" not in checks
+
+
+def test_omits_the_check_of_all_snapshots_if_only_one_exists(checker: KitChecker) -> None:
+    checker.set_identities(["age1alice"])
+
+    assert "all snapshots" not in checker.run()
+
+
+def test_passes_if_the_key_decrypts_all_snapshots(env: FakeEnvironment, checker: KitChecker) -> None:
+    checker.set_identities(["age1alice"])
+    env.take()
+
+    assert checker.run()["all snapshots"].result is KitResult.PASSED
+
+
+def test_warns_if_older_snapshots_need_a_rotated_key(env: FakeEnvironment, checker: KitChecker) -> None:
+    env.encoder = FakeEncoder(recipients=("age1bob",))
+    checker.set_identities(["age1bob"])
+    env.take()
+
+    checks = checker.run()
+
+    assert checks["key"].result is KitResult.PASSED
+    assert checks["all snapshots"].result is KitResult.WARNING
+    assert "age1alice" in checks["all snapshots"].detail
+
+
+def test_reports_an_unavailable_key_for_future_snapshots(env: FakeEnvironment, checker: KitChecker) -> None:
+    env.take()
+    checker.set_identities(["age1alice"], next_recipients=("age1bob",))
+
+    assert "age1bob, which is not available" in checker.run()["all snapshots"].detail
+
+
+def test_warns_if_only_the_archive_has_a_matching_etcdutl(checker: KitChecker) -> None:
+    checker.restorer.versions = [EtcdVersion(3, 6, 1)]
+
+    assert checker.run()["restore tool"].result is KitResult.WARNING
+
+
+def test_fails_without_any_etcdutl(kit: Path, checker: KitChecker) -> None:
+    checker.restorer.versions = []
+    (kit / FakeProgram.archive.name).unlink()
+
+    assert checker.run()["restore tool"].result is KitResult.FAILED
+
+
+def test_warns_if_etcd_is_not_installed(checker: KitChecker) -> None:
+    checker.host.versions = []
+
+    assert checker.run()["etcd for drills"].result is KitResult.WARNING
+
+
+@pytest.mark.parametrize(
+    ("age", "interval", "expected"),
+    [
+        pytest.param(timedelta(hours=5), None, KitResult.PASSED, id="five hours without a schedule"),
+        pytest.param(timedelta(hours=5), timedelta(hours=2), KitResult.WARNING, id="missed scheduled snapshots"),
+        pytest.param(timedelta(days=1, seconds=1), None, KitResult.WARNING, id="over a day without a schedule"),
+    ],
+)
+def test_snapshot_age_limit_depends_on_the_schedule(
+    env: FakeEnvironment, checker: KitChecker, age: timedelta, interval: timedelta | None, expected: KitResult
+) -> None:
+    env.clock.advance(age.total_seconds())
+    checker.snapshot_interval = interval
+
+    assert checker.run()["snapshot age"].result is expected
+
+
+def test_warns_if_the_newest_snapshot_is_damaged(env: FakeEnvironment, checker: KitChecker) -> None:
+    newest = env.take().snapshot
+    env.store.delete(env.layout.data(newest.id))
+
+    checks = checker.run()
+
+    assert checks["newest snapshot"].result is KitResult.WARNING
+    assert checks["store"].result is KitResult.PASSED
+    assert checks["key"].result is KitResult.PASSED
+
+
+def test_fails_if_a_node_denies_access(checker: KitChecker) -> None:
+    checker.control_plane.node("cp2").deny()
+
+    assert checker.run()["node cp2"].result is KitResult.FAILED
+
+
+def test_checks_the_other_nodes_if_one_is_unreachable(checker: KitChecker) -> None:
+    checker.control_plane.node("cp1").vanish("look")
+
+    checks = checker.run()
+
+    assert checks["node cp1"].result is KitResult.FAILED
+    assert checks["node cp2"].result is KitResult.PASSED
+
+
+def test_warns_if_node_access_is_not_configured(checker: KitChecker) -> None:
+    checker.control_plane = None
+
+    assert checker.run()["nodes"].result is KitResult.WARNING
+
+
+def test_warns_if_the_members_changed_after_the_kit_was_created(kit: Path, checker: KitChecker) -> None:
+    with edit_kit_json(kit) as document:
+        document["peer_urls"] = ["https://old:2380"]
+
+    assert checker.run()["members"].result is KitResult.WARNING
+
+
+def test_warns_if_the_archive_is_missing(kit: Path, checker: KitChecker) -> None:
+    (kit / FakeProgram.archive.name).unlink()
+
+    assert checker.run()["archive"].result is KitResult.WARNING
+
+
+def test_warns_if_the_archive_is_damaged(kit: Path, checker: KitChecker) -> None:
+    (kit / FakeProgram.archive.name).write_text("half")
+
+    assert checker.run()["archive"].result is KitResult.WARNING
+
+
+def test_warns_if_the_archive_is_for_another_architecture(checker: KitChecker) -> None:
+    checker.program.fault = ToolFailed("is for arm64")
+
+    assert checker.run()["archive"].result is KitResult.WARNING
+
+
+def test_warns_if_the_archive_has_an_older_version(checker: KitChecker) -> None:
+    checker.program.version = "0.0.9"
+
+    assert checker.run()["archive"].result is KitResult.WARNING
+
+
+def test_warns_if_the_archive_has_no_matching_etcdutl(checker: KitChecker) -> None:
+    checker.program.restorer.versions = [EtcdVersion(3, 6, 1)]
+
+    assert checker.run()["archive"].result is KitResult.WARNING
+
+
+def test_skips_the_archive_if_the_kit_was_created_without_one(kit: Path, checker: KitChecker) -> None:
+    with edit_kit_json(kit) as document:
+        document["archive"] = None
+
+    check = checker.run()["archive"]
+
+    assert check.result is KitResult.SKIPPED
+    assert "--archive FILE" in check.next_step
+
+
+def test_skips_the_archive_for_a_kit_from_an_earlier_release(kit: Path, checker: KitChecker) -> None:
+    with edit_kit_json(kit) as document:
+        del document["archive"]
+
+    assert checker.run()["archive"].result is KitResult.SKIPPED
+
+
+@pytest.mark.parametrize(
+    ("decrypted", "expected"),
+    [pytest.param(5, KitResult.PASSED, id="all"), pytest.param(0, KitResult.WARNING, id="none")],
+)
+def test_reports_whether_the_key_file_decrypts_the_secrets(
+    env: FakeEnvironment, snapshot: Snapshot, checker: KitChecker, decrypted: int, expected: KitResult
+) -> None:
+    trial = KeyFileTrial(name="cp1/etc/kubernetes/enc/enc.yaml", tried=5, opened=decrypted)
+    env.store.plant(env.layout.manifest(snapshot.id), canonical_json(snapshot.manifest.replace(key_files=(trial,))))
+
+    assert checker.run()["encrypted Secrets"].result is expected
+
+
+def test_warns_about_an_unfinished_recovery(env: FakeEnvironment, checker: KitChecker) -> None:
+    write_recovery_lock(env)
+
+    check = checker.run()["other recoveries"]
+
+    assert check.result is KitResult.WARNING
+    assert "etcd-dr recover status r1" in check.next_step
+
+
+def test_passes_if_the_change_log_can_be_decrypted(
+    env: FakeEnvironment, snapshot: Snapshot, checker: KitChecker
+) -> None:
+    record_changes(env, snapshot)
+
+    assert checker.run()["log of changes"].result is KitResult.PASSED
+
+
+def test_warns_if_the_change_log_cannot_be_decrypted(
+    env: FakeEnvironment, snapshot: Snapshot, checker: KitChecker
+) -> None:
+    record_changes(env, snapshot)
+    checker.set_identities(["age1bob"])
+
+    assert checker.run()["log of changes"].result is KitResult.WARNING
+
+
+def test_checksum_file_has_the_format_of_sha256sum(kit: Path) -> None:
+    names = ("etcd-dr.yaml", "RECOVER.md", "kit.json", FakeProgram.archive.name)
+
+    lines = (kit / "SHA256SUMS").read_text().splitlines()
+
+    assert set(lines) == {f"{hashlib.sha256((kit / name).read_bytes()).hexdigest()}  {name}" for name in names}
+    assert next(check_files(kit, ())).result is KitResult.PASSED
+
+
+def test_reports_modified_and_missing_files(kit: Path, tmp_path: Path) -> None:
+    (kit / "etcd-dr.yaml").write_text("clusters: [] # changed")
+
+    checksums, files = check_files(kit, (("etcd.key", tmp_path / "missing.key"),))
+
+    assert checksums.result is KitResult.WARNING
+    assert files.result is KitResult.FAILED
+    assert "missing.key (etcd.key)" in files.detail
+
+
+def test_does_not_overwrite_an_existing_kit(facts: KitFacts, kit: Path) -> None:
     with pytest.raises(UsageError):
-        create_kit(world.facts, "", world.kit, sink=AtomicFileSink())
+        create_kit(facts, "", kit, sink=AtomicFileSink())
 
 
-HOSTILE = TopologyMember(id="1", name="m1'; rm -rf /;'\n", peer_urls=("https://a",), client_urls=("|`x`",))
-PLUGINS = (bech32("age1yubikey", bytes(33)), bech32("age1pq", bytes(1216)))
-PAGES = {
-    "nothing of what is not there": ({}, [], ["tar -xf", "age-plugin", "--at"]),
-    "what came from a bucket is quoted": (
-        {"topology": (HOSTILE,)},
-        ["--name " + shlex.quote("m1'; rm -rf /;'")],
-        ["rm -rf /;\n"],
-    ),
-    "k3s has its token and its own commands": (
-        {"server": DistributionServer(K3S)},
-        ["`/var/lib/rancher/k3s/server/token`", "k3s server --cluster-reset --etcd-s3=false"],
-        ["--data-dir NEW-DIRECTORY"],
-    ),
-    "3.4.23 has no etcdutl": (
-        {"server_version": "3.4.23"},
-        ["ETCDCTL_API=3 etcdctl snapshot restore"],
-        ["--bump-revision"],
-    ),
-    "for Talos revisions are raised first": (
-        {"platform": "talos"},
-        ["--mark-compacted", "talosctl"],
-        ["--initial-cluster"],
-    ),
-    "for k3s too": ({"platform": "k3s"}, ["--mark-compacted", "k3s server --cluster-reset"], ["--initial-cluster"]),
-    "programs that a key needs": (
-        {"recipients": PLUGINS},
-        ["- `age` 1.3 or later and `age-plugin-yubikey` on PATH"],
-        [],
-    ),
-    "the key of the next snapshots": ({"next_recipients": ("age1carol",)}, ["`age1carol`"], []),
-}
+def render_page(facts: KitFacts) -> str:
+    page = render_recovery_page(facts)
+    assert page.count("```") % 2 == 0, "a code block is not closed"
+    return page
 
 
-@rows("changed, said, unsaid", PAGES)
-def test_page_says(world: KitWorld, changed: dict[str, object], said: list[str], unsaid: list[str]) -> None:
-    page = render_recovery_page(replace(world.facts, **changed))
+def test_page_omits_features_that_are_not_used(facts: KitFacts) -> None:
+    page = render_page(facts)
 
-    assert sorted(said, key=page.index) == said
-    assert [words for words in unsaid if words in page] == []
-    assert page.count("```") % 2 == 0
+    assert "tar -xf" not in page
+    assert "age-plugin" not in page
+    assert "--at" not in page
 
 
-def test_page_begins_with_the_archive_and_leads_to_older_keys_and_to_a_moment(world: KitWorld) -> None:
-    """On a bare node nothing else can be done first, and etcd's programs need no download."""
-    older, later = needed_keys((world.snapshot,), in_use=frozenset({"age1bob"})), world.directory / "later"
-    facts = replace(world.facts, recipients=("age1bob",), other_keys=older, covered_until=world.snapshot.taken_at)
+def test_page_quotes_values_from_the_store(facts: KitFacts) -> None:
+    member = TopologyMember(id="1", name="m1'; rm -rf /;'\n", peer_urls=("https://a",), client_urls=("|`x`",))
 
-    create_kit(facts, "clusters: []\n", later, sink=AtomicFileSink(), script=Manual.pitr_script())
+    page = render_page(replace(facts, topology=(member,)))
 
-    page, later_page = ((kit / "RECOVER.md").read_text() for kit in (world.kit, later))
+    assert "--name " + shlex.quote("m1'; rm -rf /;'") in page
+    assert "rm -rf /;\n" not in page
+
+
+def test_page_for_k3s_mentions_the_token_before_the_reset_command(facts: KitFacts) -> None:
+    page = render_page(replace(facts, server=DistributionServer(K3S)))
+
+    assert page.index("`/var/lib/rancher/k3s/server/token`") < page.index("k3s server --cluster-reset --etcd-s3=false")
+    assert "--data-dir NEW-DIRECTORY" not in page
+
+
+def test_page_for_etcd_3_4_23_uses_etcdctl_without_a_revision_bump(facts: KitFacts) -> None:
+    page = render_page(replace(facts, server_version="3.4.23"))
+
+    assert "ETCDCTL_API=3 etcdctl snapshot restore" in page
+    assert "--bump-revision" not in page
+
+
+@pytest.mark.parametrize(
+    ("platform", "command"),
+    [pytest.param("talos", "talosctl", id="Talos"), pytest.param("k3s", "k3s server --cluster-reset", id="k3s")],
+)
+def test_page_bumps_the_revision_before_the_platform_restores(facts: KitFacts, platform: str, command: str) -> None:
+    page = render_page(replace(facts, platform=platform))
+
+    assert page.index("--mark-compacted") < page.index(command)
+    assert "--initial-cluster" not in page
+
+
+def test_page_lists_the_programs_that_the_keys_require(facts: KitFacts) -> None:
+    recipients = (bech32("age1yubikey", bytes(33)), bech32("age1pq", bytes(1216)))
+
+    page = render_page(replace(facts, recipients=recipients))
+
+    assert "- `age` 1.3 or later and `age-plugin-yubikey` on PATH" in page
+
+
+def test_page_lists_the_key_for_future_snapshots(facts: KitFacts) -> None:
+    assert "`age1carol`" in render_page(replace(facts, next_recipients=("age1carol",)))
+
+
+def test_page_starts_by_unpacking_the_archive(kit: Path) -> None:
+    """On a new node, all other steps need the archive. It includes the etcd tools, so no download is required."""
+    page = (kit / "RECOVER.md").read_text()
+
     assert page.index("tar -xf etcd-dr-0.1.0-linux-amd64.tar.gz -C /opt") < page.index("etcd-dr kit check . --identity")
     assert "github.com/etcd-io/etcd/releases" not in page
-    for said in (
-        "The private key for `age1alice` (required for 1 of 1 snapshot, the newest taken at ",
-        "recover run --at",
-        "python3 moment.py",
-    ):
-        assert said in later_page
-    assert "moment.py" in (later / "SHA256SUMS").read_text()
 
 
-def test_page_puts_the_commands_of_each_k3s_step_in_a_code_block(world: KitWorld) -> None:
+def test_page_covers_older_keys_and_point_in_time_recovery(facts: KitFacts, snapshot: Snapshot, tmp_path: Path) -> None:
+    older_keys = needed_keys((snapshot,), in_use=frozenset({"age1bob"}))
+    facts = replace(facts, recipients=("age1bob",), other_keys=older_keys, covered_until=snapshot.taken_at)
+    kit = tmp_path / "kit"
+
+    create_kit(facts, "clusters: []\n", kit, sink=AtomicFileSink(), script=Manual.pitr_script())
+
+    page = (kit / "RECOVER.md").read_text()
+    assert "The private key for `age1alice` (required for 1 of 1 snapshot, the newest taken at " in page
+    assert "recover run --at" in page
+    assert "python3 moment.py" in page
+    assert "moment.py" in (kit / "SHA256SUMS").read_text()
+
+
+def test_page_puts_the_commands_of_each_k3s_step_in_a_code_block(facts: KitFacts) -> None:
     server = DistributionServer(K3S)
 
-    page = render_recovery_page(replace(world.facts, server=server))
+    page = render_page(replace(facts, server=server))
 
     blocks = "".join(page.split("```")[1::2])
     commands = [command for step in server.restore_steps() for command in hint_commands(step)]
@@ -307,18 +507,24 @@ def test_page_puts_the_commands_of_each_k3s_step_in_a_code_block(world: KitWorld
     assert [command for command in commands if f"\n   {command}\n" not in blocks] == []
 
 
-def test_kit_whose_page_has_the_wording_of_an_earlier_release_passes(world: KitWorld) -> None:
-    page, sums = world.kit / "RECOVER.md", world.kit / "SHA256SUMS"
+def test_kit_whose_page_has_the_wording_of_an_earlier_release_passes(kit: Path, checker: KitChecker) -> None:
+    page = kit / "RECOVER.md"
+    checksums = kit / "SHA256SUMS"
     old_page = b"# Recovering etcd of prod\n\n## 1. What you need\n"
     digests = (hashlib.sha256(body).hexdigest() for body in (page.read_bytes(), old_page))
-    sums.write_text(sums.read_text().replace(*digests))
+    checksums.write_text(checksums.read_text().replace(*digests))
     page.write_bytes(old_page)
 
-    assert worst_result([*check_files(world.kit, ())]) is PASSED
-    assert world.check()["members"].result is PASSED
+    assert worst_result([*check_files(kit, ())]) is KitResult.PASSED
+    assert checker.run()["members"].result is KitResult.PASSED
 
 
-def test_worst_answer_decides_and_what_was_left_out_decides_nothing() -> None:
-    answers = [KitCheck("a", result, "") for result in (PASSED, LEFT_OUT, WARNING, FAILED, WARNING)]
+def test_overall_result_is_the_worst_result_and_ignores_skipped_checks() -> None:
+    passed = KitCheck("a", KitResult.PASSED, "")
+    skipped = KitCheck("b", KitResult.SKIPPED, "")
+    warning = KitCheck("c", KitResult.WARNING, "")
+    failed = KitCheck("d", KitResult.FAILED, "")
 
-    assert [worst_result(answers[:count]) for count in (2, 3, 5)] == [PASSED, WARNING, FAILED]
+    assert worst_result([passed, skipped]) is KitResult.PASSED
+    assert worst_result([passed, skipped, warning]) is KitResult.WARNING
+    assert worst_result([passed, skipped, warning, failed, warning]) is KitResult.FAILED

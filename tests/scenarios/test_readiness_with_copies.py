@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from pathlib import Path
 
 import pytest
 import yaml
@@ -15,7 +16,7 @@ from fakes.etcd_database import EtcdDatabase
 COPIES = [{"store": "offsite", "retention": {"keep_daily": 30}}]
 
 
-def configure(directory, *, main=None, copies=COPIES):
+def configure(directory: Path, *, main=None, copies=COPIES) -> None:
     stores = [
         {"name": "main", **(main or {"directory": {"path": str(directory / "store")}})},
         {"name": "offsite", "directory": {"path": str(directory / "offsite")}},
@@ -26,7 +27,7 @@ def configure(directory, *, main=None, copies=COPIES):
 
 
 @pytest.fixture
-def cli(tmp_path):
+def cli(tmp_path: Path) -> CommandLine:
     """A command line for a cluster with one snapshot in both stores."""
     configure(tmp_path, copies=[])
     (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.of_keys(30).to_bytes()))
@@ -37,7 +38,7 @@ def cli(tmp_path):
     return cli
 
 
-def test_readiness_counts_the_stores_that_hold_the_newest_snapshot(cli):
+def test_readiness_counts_the_stores_that_hold_the_newest_snapshot(cli: CommandLine) -> None:
     assert "2 of 2 hold this snapshot" in cli("readiness").out
     assert cli("readiness", "-o", "json").document["redundancy"]["present"] == 2
     assert "redundancy" not in cli("readiness", "--store", "main", "-o", "json").document
@@ -51,7 +52,9 @@ def test_readiness_counts_the_stores_that_hold_the_newest_snapshot(cli):
         ("store/v1/prod/snapshots/*/data", "damaged", "copy.damaged"),
     ],
 )
-def test_cluster_is_recoverable_without_the_main_store(cli, tmp_path, deleted, presence, code):
+def test_cluster_is_recoverable_without_the_main_store(
+    cli: CommandLine, tmp_path: Path, deleted: str, presence: str, code: str
+) -> None:
     next(tmp_path.glob(deleted)).rename(tmp_path / "deleted")
 
     readiness = cli("readiness", "-o", "json").document
@@ -61,14 +64,14 @@ def test_cluster_is_recoverable_without_the_main_store(cli, tmp_path, deleted, p
     assert (code, "reservation") in [(reason["code"], reason["weight"]) for reason in readiness["reasons"]]
 
 
-def test_readiness_is_unknown_if_the_only_readable_store_is_empty(cli, tmp_path):
+def test_readiness_is_unknown_if_the_only_readable_store_is_empty(cli: CommandLine, tmp_path: Path) -> None:
     shutil.rmtree(tmp_path / "store")
     shutil.rmtree(tmp_path / "offsite/v1")
 
     assert cli("readiness", "-o", "json").document["recoverable"] == "unknown"
 
 
-def test_health_reports_the_unreadable_store(cli, tmp_path):
+def test_health_reports_the_unreadable_store(cli: CommandLine, tmp_path: Path) -> None:
     shutil.rmtree(tmp_path / "store")
 
     findings = cli("health", "-o", "json").document["findings"]
@@ -77,7 +80,9 @@ def test_health_reports_the_unreadable_store(cli, tmp_path):
 
 
 @pytest.mark.parametrize("is_main_lost", [False, True])
-def test_report_counts_each_snapshot_once_and_names_an_unreadable_store(cli, tmp_path, is_main_lost):
+def test_report_counts_each_snapshot_once_and_names_an_unreadable_store(
+    cli: CommandLine, tmp_path: Path, is_main_lost: bool
+) -> None:
     [folder] = tmp_path.glob("offsite/v1/prod/snapshots/*")
     if is_main_lost:
         shutil.rmtree(tmp_path / "store")
@@ -90,7 +95,7 @@ def test_report_counts_each_snapshot_once_and_names_an_unreadable_store(cli, tmp
     assert ("Store main could not be read" in page) == is_main_lost
 
 
-def test_kit_lists_and_checks_every_store_even_if_credentials_are_missing(cli, tmp_path):
+def test_kit_lists_and_checks_every_store_even_if_credentials_are_missing(cli: CommandLine, tmp_path: Path) -> None:
     key_file = str(tmp_path / "lost-key")
     azure = {"container": "backups", "account": "company", "endpoint": "http://127.0.0.1:1/company"}
     configure(tmp_path, main={"azure": {**azure, "account_key_file": key_file}})
@@ -119,5 +124,5 @@ def test_kit_lists_and_checks_every_store_even_if_credentials_are_missing(cli, t
         ({"gcs": {"bucket": "backups", "credentials_file": "/keys/gcs.json"}}, "/keys/gcs.json"),
     ],
 )
-def test_kit_describes_the_credentials_of_each_store_type(settings, expected):
+def test_kit_describes_the_credentials_of_each_store_type(settings, expected) -> None:
     assert expected in describe_store_credentials(StoreSection(name="main", **settings))

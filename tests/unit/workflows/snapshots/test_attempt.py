@@ -1,4 +1,4 @@
-"""What an attempt at a snapshot is made of: the look at the store, the guard of a member, the relay between threads."""
+"""The parts of a snapshot attempt: the store check, the member guard and the block relay between threads."""
 
 from __future__ import annotations
 
@@ -19,22 +19,23 @@ from fakes.object_store import FakeObjectStore
 from fakes.toolset import GivenToolset
 
 
-def test_store_must_take_a_write_and_the_clusters_own_folder_is_enough() -> None:
-    """Credentials may only read, as on a machine for recoveries. What was tried is gone again."""
+def test_store_check_needs_write_access_only_to_the_cluster_prefix() -> None:
+    """Credentials can be read-only, for example on a recovery workstation. The check deletes its test object."""
     store = FakeObjectStore()
     store.faults.has_no_probe = True
     ports = GivenToolset(store=store, layout=ClusterLayout("", "prod"), encoder=FakeEncoder())
 
     check_can_store(ports)
 
-    assert ([operation for operation, _ in store.calls].count("put"), store.keys) == (1, [])
-    store.fail("put", StoreDenied("no right to write"))
+    assert [operation for operation, _ in store.calls].count("put") == 1
+    assert store.keys == []
+    store.fail("put", StoreDenied("access denied"))
     with pytest.raises(StoreDenied):
         check_can_store(ports)
 
 
-def test_member_is_held_by_one_at_a_time_and_free_again_after_a_failure() -> None:
-    """The second one is told what the first one does. The same id in another cluster is another member."""
+def test_member_guard_is_exclusive_and_is_released_after_an_error() -> None:
+    """The error identifies the running operation. The same member ID in another cluster is a different member."""
     guard = MemberGuard()
 
     with (
@@ -54,22 +55,24 @@ def relay(tmp_path: Path) -> Iterator[BlockRelay]:
         yield BlockRelay(scratch)
 
 
-@pytest.mark.parametrize("is_read_meanwhile", [True, False])
-def test_reader_gets_everything_in_order_and_is_never_waited_for(relay: BlockRelay, is_read_meanwhile: bool) -> None:
+@pytest.mark.parametrize("reads_concurrently", [True, False])
+def test_relay_delivers_all_data_in_order_without_blocking_the_writer(
+    relay: BlockRelay, reads_concurrently: bool
+) -> None:
     blocks = [bytes([number]) * (BLOCK_BYTES // 3 + number) for number in range(40)]
     with ThreadPoolExecutor(1) as threads:
-        reading = threads.submit(list, relay) if is_read_meanwhile else None
+        reading = threads.submit(list, relay) if reads_concurrently else None
         for block in blocks:
             relay.append(block)
         relay.finish()
-        got = reading.result() if reading else list(relay)
+        received = reading.result() if reading else list(relay)
 
-    assert b"".join(got) == b"".join(blocks)
-    assert max(map(len, got)) <= BLOCK_BYTES
+    assert b"".join(received) == b"".join(blocks)
+    assert max(map(len, received)) <= BLOCK_BYTES
 
 
-def test_abandoned_reader_stops_even_after_the_end(relay: BlockRelay) -> None:
-    """When the database turns out damaged, the rest of the upload is not awaited."""
+def test_abandoning_a_finished_relay_cancels_the_reader(relay: BlockRelay) -> None:
+    """If the database turns out to be damaged, the attempt must not wait for the rest of the upload."""
     relay.append(b"x")
     relay.finish()
     relay.abandon()
@@ -78,7 +81,7 @@ def test_abandoned_reader_stops_even_after_the_end(relay: BlockRelay) -> None:
         list(relay)
 
 
-def test_abandoning_wakes_a_reader_that_waits(relay: BlockRelay) -> None:
+def test_abandoning_the_relay_wakes_a_blocked_reader(relay: BlockRelay) -> None:
     with ThreadPoolExecutor(1) as threads:
         reading = threads.submit(list, relay)
         relay.abandon()

@@ -1,9 +1,6 @@
-"""Copies of database files: which is kept, what is read again, and what is said of the others."""
+"""Copying the database files of Talos nodes, and selecting the best copy."""
 
 from __future__ import annotations
-
-from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -11,6 +8,7 @@ from builders.environment import FakeEnvironment
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.domain.nodes.talos import DATABASE_FILE, FileEntry
 from etcd_dr.errors import AccessDenied, Cancelled, LocalStorageFull, MemberUnreachable, NoUsableMember
+from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
 from fakes.etcd_database import EtcdDatabase
 from fakes.local_files import FakeScratch
@@ -21,86 +19,98 @@ FIRST, SECOND, THIRD = (f"10.0.0.{number}:50000" for number in (1, 2, 3))
 
 
 def database(keys: int) -> bytes:
-    made = EtcdDatabase()
+    contents = EtcdDatabase()
     for number in range(keys):
-        made.put(b"/registry/pods/%d" % number, b"value")
-    return made.to_bytes()
+        contents.put(b"/registry/pods/%d" % number, b"value")
+    return contents.to_bytes()
 
 
-class FleetWorld(FakeEnvironment):
-    """Three nodes, of which the second has come furthest."""
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        self.fleet = FakeFleet(3)
-        for keys, address in zip((2, 5, 3), self.fleet.nodes(), strict=True):
-            self.fleet[address].files[DATABASE_FILE] = [database(keys)]
-
-    def copy(self, scratch: Any = None) -> tuple[bytes, dict[str, str]]:
-        """Return what is kept, and each node's problem. Only that one takes room while it is used, none afterwards."""
-        ports = GivenToolset(fleet=self.fleet, scratch=scratch or FakeScratch(self.directory), context=self.context)
-        try:
-            with open_best_copy(self.fleet.nodes(), dependencies=ports) as best:
-                assert (len(list(self.directory.iterdir())), best.chosen.problem) == (1, "")
-                assert best.path.read_bytes() == self.fleet[best.chosen.address].files[DATABASE_FILE][-1]
-                return best.path.read_bytes(), {copy.address: copy.problem for copy in best.copies}
-        finally:
-            assert list(self.directory.iterdir()) == []
+@pytest.fixture
+def fleet() -> FakeFleet:
+    """Three nodes. The second has the highest revision."""
+    fleet = FakeFleet(3)
+    fleet[FIRST].files[DATABASE_FILE] = [database(2)]
+    fleet[SECOND].files[DATABASE_FILE] = [database(5)]
+    fleet[THIRD].files[DATABASE_FILE] = [database(3)]
+    return fleet
 
 
-def test_copy_that_has_come_furthest_is_kept(world: FleetWorld) -> None:
-    assert world.copy()[0] == database(5)
-    assert all(world.fleet[address].is_closed for address in world.fleet.nodes())
+def copy_best(
+    env: FakeEnvironment, fleet: FakeFleet, scratch: ScratchSpace | None = None
+) -> tuple[bytes, dict[str, str]]:
+    """Return the selected database, and the problem of each node.
+
+    Asserts that only the selected copy uses scratch space, and that it is deleted afterward.
+    """
+    ports = GivenToolset(fleet=fleet, scratch=scratch or FakeScratch(env.directory), context=env.context)
+    try:
+        with open_best_copy(fleet.nodes(), dependencies=ports) as best:
+            assert len(list(env.directory.iterdir())) == 1
+            assert best.chosen.problem == ""
+            assert best.path.read_bytes() == fleet[best.chosen.address].files[DATABASE_FILE][-1]
+            return best.path.read_bytes(), {copy.address: copy.problem for copy in best.copies}
+    finally:
+        assert list(env.directory.iterdir()) == []
 
 
-def test_torn_copy_is_read_again_and_a_node_that_cannot_be_read_holds_up_nobody(world: FleetWorld) -> None:
-    whole = database(4)
-    world.fleet[SECOND].fail("Read", MemberUnreachable("connection refused"))
-    world.fleet[THIRD].files[DATABASE_FILE] = [whole[:4096] + bytes(len(whole) - 4096), whole]
+def test_selects_the_most_recent_database(env: FakeEnvironment, fleet: FakeFleet) -> None:
+    selected, _ = copy_best(env, fleet)
 
-    kept, problems = world.copy()
-
-    assert (kept, problems[SECOND], world.fleet[THIRD].asked.count("Read")) == (whole, "connection refused", 2)
+    assert selected == database(5)
+    assert all(fleet[address].is_closed for address in fleet.nodes())
 
 
-def test_cut_copies_are_never_kept(world: FleetWorld) -> None:
-    for address in world.fleet.nodes():
-        world.fleet[address].files[DATABASE_FILE] = [database(4)[:-4096]]
+def test_retries_a_torn_read_and_skips_an_unreachable_node(env: FakeEnvironment, fleet: FakeFleet) -> None:
+    intact = database(4)
+    torn = intact[:4096] + bytes(len(intact) - 4096)
+    fleet[SECOND].fail("Read", MemberUnreachable("connection refused"))
+    fleet[THIRD].files[DATABASE_FILE] = [torn, intact]
+
+    selected, problems = copy_best(env, fleet)
+
+    assert selected == intact
+    assert problems[SECOND] == "connection refused"
+    assert fleet[THIRD].asked.count("Read") == 2
+
+
+def test_rejects_truncated_databases(env: FakeEnvironment, fleet: FakeFleet) -> None:
+    for address in fleet.nodes():
+        fleet[address].files[DATABASE_FILE] = [database(4)[:-4096]]
 
     with pytest.raises(NoUsableMember) as raised:
-        world.copy()
+        copy_best(env, fleet)
 
     assert "the database is damaged" in str(raised.value.context[FIRST])
 
 
-def test_copy_that_is_here_is_kept_where_the_next_has_no_room(world: FleetWorld) -> None:
-    world.fleet[SECOND].files[DATABASE_FILE] = [database(2000)]
+def test_keeps_an_existing_copy_if_the_next_does_not_fit_on_disk(env: FakeEnvironment, fleet: FakeFleet) -> None:
+    fleet[SECOND].files[DATABASE_FILE] = [database(2000)]
 
-    assert (
-        world.copy(FakeScratch(world.directory, capacity_bytes=len(database(2))))[1][SECOND] == "not enough disk space"
-    )
+    _, problems = copy_best(env, fleet, FakeScratch(env.directory, capacity_bytes=len(database(2))))
+
+    assert problems[SECOND] == "not enough disk space"
 
 
-def test_room_is_looked_for_before_a_database_is_read(world: FleetWorld) -> None:
-    for address in world.fleet.nodes():
-        world.fleet[address].directories["/var/lib/etcd/member/snap"] = (FileEntry("db", 1 << 50, False),)
+def test_checks_disk_space_before_reading_a_database(env: FakeEnvironment, fleet: FakeFleet) -> None:
+    for address in fleet.nodes():
+        fleet[address].directories["/var/lib/etcd/member/snap"] = (FileEntry("db", 1 << 50, False),)
 
     with pytest.raises(LocalStorageFull):
-        world.copy(DirectoryScratch(world.directory))
+        copy_best(env, fleet, DirectoryScratch(env.directory))
 
-    assert "Read" not in world.fleet[FIRST].asked
+    assert "Read" not in fleet[FIRST].asked
 
 
-def test_role_that_all_nodes_miss_is_told_as_that(world: FleetWorld) -> None:
-    for address in world.fleet.nodes():
-        world.fleet[address].fail("Read", AccessDenied("Read needs the role os:admin"))
+def test_raises_access_denied_if_all_nodes_deny_access(env: FakeEnvironment, fleet: FakeFleet) -> None:
+    for address in fleet.nodes():
+        fleet[address].fail("Read", AccessDenied("Read needs the role os:admin"))
 
     with pytest.raises(AccessDenied):
-        world.copy()
+        copy_best(env, fleet)
 
 
-def test_wish_to_stop_is_heard(world: FleetWorld) -> None:
-    world.cancellation.cancel("SIGTERM")
+def test_copying_can_be_canceled(env: FakeEnvironment, fleet: FakeFleet) -> None:
+    env.cancellation.cancel("SIGTERM")
 
     with pytest.raises(Cancelled):
-        world.copy()
+        copy_best(env, fleet)

@@ -1,4 +1,4 @@
-"""A slot has one snapshot, whoever works on it, in whatever order, and whoever dies on the way."""
+"""Each schedule slot produces exactly one snapshot, even if replicas run concurrently or crash."""
 
 from __future__ import annotations
 
@@ -23,91 +23,102 @@ from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person
 
-LIFE = timedelta(minutes=15)
+LIFETIME = timedelta(minutes=15)
 
 
-class SlotWorld(FakeEnvironment):
-    """Each name is a replica with an arbiter of its own."""
+class Replica:
+    """An operator replica with its own arbiter. Without a fencing token, it runs in survival mode."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.arbiters: dict[str, SlotArbiter] = {}
-
-    def enter(
-        self, name: str, fencing: int | None = None, slot: datetime = MORNING
-    ) -> ClaimedSlot | BusySlot | CompletedSlot:
+    def __init__(self, env: FakeEnvironment, name: str, *, fencing: int | None = None) -> None:
         mode = LeadershipMode.SURVIVAL if fencing is None else LeadershipMode.LEASES
-        term = Term("prod", self.cancellation, self.cancellation, mode=mode, fencing=fencing, holder=name)
-        arbiter = self.arbiters.setdefault(name, SlotArbiter(self.archive, now=self.clock.monotonic))
-        return arbiter.acquire(slot, term, lifetime=LIFE)
+        self._env = env
+        self._term = Term("prod", env.cancellation, env.cancellation, mode=mode, fencing=fencing, holder=name)
+        self.arbiter = SlotArbiter(env.archive, now=env.clock.monotonic)
 
-    def upload(self) -> Manifest:
-        """Store everything of a snapshot but its manifest."""
-        manifest = snapshot(self.clock.now(), token=self.tokens.token(), plain=b"data").manifest
-        self.store.put(self.layout.data(manifest.snapshot_id), b"data", if_absent=True)
+    def acquire(self, slot: datetime = MORNING) -> ClaimedSlot | BusySlot | CompletedSlot:
+        return self.arbiter.acquire(slot, self._term, lifetime=LIFETIME)
+
+    def decide_without_commit(self) -> Manifest:
+        """Claim the slot, upload a snapshot and write the decision, but do not store the manifest."""
+        claim = self.acquire()
+        assert isinstance(claim, ClaimedSlot)
+        manifest = upload_data(self._env)
+        self.arbiter.decide(claim, manifest)
         return manifest
 
-    def decide(self, name: str, fencing: int | None = None) -> Manifest:
-        """Enter, upload and decide, and do not commit."""
-        entry, manifest = self.enter(name, fencing), self.upload()
-        assert isinstance(entry, ClaimedSlot)
-        self.arbiters[name].decide(entry, manifest)
-        return manifest
 
-    def plant_claim(self, number: int, life_seconds: float | None) -> None:
-        said = {"cluster": "prod", "slot": MORNING, "holder": "x", "claimed_at": MORNING, "token": "0"}
-        body = (
-            b"{}"
-            if life_seconds is None
-            else canonical_json(SlotClaim.model_construct(life_seconds=life_seconds, **said))
-        )
-        self.store.plant(f"{self.layout.slot_claims(MORNING)}{number:06}.json", body)
-
-    def trust_only_owner(self, directory: Path) -> None:
-        owner = Person(directory, "owner")
-        self.store.signatures = owner.signatures(trusting=[owner])
-
-    @property
-    def committed(self) -> list[str]:
-        return [key for key in self.store.keys if key.endswith("/manifest.json")]
+def upload_data(env: FakeEnvironment) -> Manifest:
+    """Store the data of a new snapshot, and return its uncommitted manifest."""
+    manifest = snapshot(env.clock.now(), token=env.tokens.token(), plain=b"data").manifest
+    env.store.put(env.layout.data(manifest.snapshot_id), b"data", if_absent=True)
+    return manifest
 
 
-def test_claim_keeps_others_away_for_its_life_from_when_they_first_saw_it(world: SlotWorld) -> None:
-    """They look now and then whether the wait can end: a quarter of a life, a minute at most."""
-    assert isinstance(world.enter("a"), ClaimedSlot)
-
-    assert world.enter("b").seconds == 60
-    world.clock.advance(LIFE.total_seconds() - 1)
-    assert isinstance(world.enter("b"), BusySlot)
-    world.clock.advance(1)
-    assert isinstance(world.enter("b"), ClaimedSlot)
+def unvalidated_claim(life_seconds: float) -> bytes:
+    claim = SlotClaim.model_construct(
+        cluster="prod", slot=MORNING, holder="x", claimed_at=MORNING, token="0", life_seconds=life_seconds
+    )
+    return canonical_json(claim)
 
 
-def test_only_a_later_term_of_the_lease_need_not_wait(world: SlotWorld) -> None:
-    entries = [world.enter(name, fencing) for name, fencing in (("a", 4), ("b", 3), ("c", None), ("d", 5))]
-
-    assert [type(each) for each in entries] == [ClaimedSlot, BusySlot, BusySlot, ClaimedSlot]
-
-
-@pytest.mark.parametrize("life", [None, float("nan"), -1.0])
-def test_claim_that_cannot_be_read_keeps_nobody_away(world: SlotWorld, life: float | None) -> None:
-    """It is told, and superseded by the next number. No time is ever longer than NaN, which Python reads from JSON."""
-    world.plant_claim(7, life)
-
-    assert world.enter("a").key.endswith("/000008.json")
-    assert world.events.of("slot.claim_unreadable")
+def require_signatures(env: FakeEnvironment) -> None:
+    owner = Person(env.directory, "owner")
+    env.store.signatures = owner.signatures(trusting=[owner])
 
 
-def test_claim_that_says_it_lives_for_ever_does_not(world: SlotWorld) -> None:
-    """Anybody who can write to the store could have put one into each slot to come."""
-    world.plant_claim(1, 1e12)
-
-    assert isinstance(world.enter("a"), BusySlot)
-    world.clock.advance(2 * LIFE.total_seconds())
-    assert isinstance(world.enter("a"), ClaimedSlot)
+def committed_manifests(env: FakeEnvironment) -> list[str]:
+    return [key for key in env.store.keys if key.endswith("/manifest.json")]
 
 
-def test_other_names_from_a_bucket_are_no_claims() -> None:
+def test_claim_blocks_a_replica_for_its_lifetime_after_it_is_first_seen(env: FakeEnvironment) -> None:
+    """The blocked replica retries after a quarter of the lifetime, or after a minute if that is shorter."""
+    assert isinstance(Replica(env, "a").acquire(), ClaimedSlot)
+    waiting = Replica(env, "b")
+
+    assert waiting.acquire().seconds == 60
+    env.clock.advance(LIFETIME.total_seconds() - 1)
+    assert isinstance(waiting.acquire(), BusySlot)
+    env.clock.advance(1)
+    assert isinstance(waiting.acquire(), ClaimedSlot)
+
+
+def test_only_a_higher_fencing_token_supersedes_a_claim_immediately(env: FakeEnvironment) -> None:
+    assert isinstance(Replica(env, "a", fencing=4).acquire(), ClaimedSlot)
+
+    assert isinstance(Replica(env, "b", fencing=3).acquire(), BusySlot)
+    assert isinstance(Replica(env, "c", fencing=None).acquire(), BusySlot)
+    assert isinstance(Replica(env, "d", fencing=5).acquire(), ClaimedSlot)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        pytest.param(b"{}", id="missing fields"),
+        # Python's JSON parser accepts NaN. No elapsed time is greater than NaN, so the claim would never expire.
+        pytest.param(unvalidated_claim(life_seconds=float("nan")), id="NaN lifetime"),
+        pytest.param(unvalidated_claim(life_seconds=-1.0), id="negative lifetime"),
+    ],
+)
+def test_invalid_claim_is_logged_and_superseded(env: FakeEnvironment, body: bytes) -> None:
+    env.store.plant(f"{env.layout.slot_claims(MORNING)}000007.json", body)
+
+    claim = Replica(env, "a").acquire()
+
+    assert claim.key.endswith("/000008.json")
+    assert env.events.of("slot.claim_unreadable")
+
+
+def test_excessive_claim_lifetime_is_capped(env: FakeEnvironment) -> None:
+    """Anyone with write access to the store could otherwise block all future slots."""
+    env.store.plant(f"{env.layout.slot_claims(MORNING)}000001.json", unvalidated_claim(life_seconds=1e12))
+    replica = Replica(env, "a")
+
+    assert isinstance(replica.acquire(), BusySlot)
+    env.clock.advance(2 * LIFETIME.total_seconds())
+    assert isinstance(replica.acquire(), ClaimedSlot)
+
+
+def test_other_object_names_are_not_parsed_as_claims() -> None:
     names = ["1.json", "000001.json/x", "decision.json", "../000001.json", "\u0660\u0660\u0660\u0660\u0660\u0661.json"]
 
     assert {claim_number(name) for name in names} == {None}
@@ -116,117 +127,135 @@ def test_other_names_from_a_bucket_are_no_claims() -> None:
 @pytest.mark.parametrize(
     ("body", "error"),
     [
-        pytest.param(b"nonsense", ManifestInvalid, id="nonsense"),
-        pytest.param(b'{"version": 2}', ManifestVersionUnknown, id="of a later version"),
+        pytest.param(b"nonsense", ManifestInvalid, id="invalid JSON"),
+        pytest.param(b'{"version": 2}', ManifestVersionUnknown, id="newer version"),
         pytest.param(None, ManifestInvalid, id="copied from another slot"),
     ],
 )
-def test_decision_that_cannot_be_read_is_an_error(world: SlotWorld, body: bytes | None, error: type[Exception]) -> None:
-    """Guessing that there was none could make a second snapshot."""
-    world.decide("a")
+def test_unreadable_decision_is_an_error(env: FakeEnvironment, body: bytes | None, error: type[Exception]) -> None:
+    """Ignoring the decision could produce a second snapshot."""
+    replica = Replica(env, "a")
+    replica.decide_without_commit()
     later = MORNING + timedelta(hours=1)
-    world.store.plant(world.layout.decision(later), body or world.store.body(world.layout.decision(MORNING)))
+    env.store.plant(env.layout.decision(later), body or env.store.body(env.layout.decision(MORNING)))
 
     with pytest.raises(error):
-        world.enter("a", slot=later)
+        replica.acquire(later)
 
 
-def test_rubbish_in_the_place_of_a_decision_does_not_take_the_slot(world: SlotWorld, tmp_path: Path) -> None:
-    world.trust_only_owner(tmp_path)
-    world.store.plant(world.layout.decision(MORNING), b" " * (MAX_DECISION_BYTES + 1))
+def test_oversized_decision_does_not_block_the_slot_if_signatures_are_required(env: FakeEnvironment) -> None:
+    require_signatures(env)
+    env.store.plant(env.layout.decision(MORNING), b" " * (MAX_DECISION_BYTES + 1))
+    replica = Replica(env, "a")
 
-    ours = world.decide("a")
+    manifest = replica.decide_without_commit()
 
-    assert world.enter("a") == CompletedSlot(f"committed snapshot {ours.id}, which was left uncommitted by a")
-
-
-def test_decision_of_a_stranger_neither_takes_the_slot_nor_gets_our_signature(world: SlotWorld, tmp_path: Path) -> None:
-    """Finishing it would have signed whatever manifest it holds."""
-    world.decide("a", 1)
-    world.trust_only_owner(tmp_path)
-    world.clock.advance(3600)
-
-    ours = world.decide("b", 2)
-
-    assert world.committed == []
-    assert world.events.of("slot.decision_replaced")
-    assert world.enter("b", 2) == CompletedSlot(f"committed snapshot {ours.id}, which was left uncommitted by b")
+    assert replica.acquire() == CompletedSlot(f"committed snapshot {manifest.id}, which was left uncommitted by a")
 
 
-def test_replica_that_signs_beside_older_ones_finishes_none_of_theirs(world: SlotWorld, tmp_path: Path) -> None:
-    """Nobody is trusted by name yet: what an older release left unfinished is taken anew."""
-    world.decide("a", 1)
-    world.store.signatures = Person(tmp_path, "owner").signatures()
-    assert isinstance(world.enter("b", 2), BusySlot)
-    world.clock.advance(60)
+def test_untrusted_decision_is_replaced_and_not_committed(env: FakeEnvironment) -> None:
+    """Committing it would sign a manifest that an attacker may have written."""
+    Replica(env, "a", fencing=1).decide_without_commit()
+    require_signatures(env)
+    env.clock.advance(3600)
+    replica = Replica(env, "b", fencing=2)
 
-    put_manifest(world.archive, ours := world.decide("b", 2))
+    manifest = replica.decide_without_commit()
 
-    assert world.committed == [world.layout.manifest(ours.snapshot_id)]
-
-
-def test_snapshot_under_removal_is_not_brought_back(world: SlotWorld) -> None:
-    """Its manifest goes first; whoever looks between the two deletions waits, and then finds the data gone."""
-    manifest = world.decide("a")
-    assert isinstance(world.enter("b"), BusySlot)
-
-    world.store.lose(world.layout.data(manifest.snapshot_id))
-    world.clock.advance(60)
-
-    assert (type(world.enter("b")), world.committed) == (CompletedSlot, [])
+    assert committed_manifests(env) == []
+    assert env.events.of("slot.decision_replaced")
+    assert replica.acquire() == CompletedSlot(f"committed snapshot {manifest.id}, which was left uncommitted by b")
 
 
-def test_where_nothing_is_conditional_a_race_can_make_two(world: SlotWorld) -> None:
-    """Said in the documentation: two replicas in the same instant, on a store that ignores If-None-Match."""
-    world.store = FakeObjectStore(now=world.clock.now, put_if_absent=False)
-    mine, theirs, first, second = world.enter("a", 1), world.enter("b", 2), world.upload(), world.upload()
+def test_signing_replica_does_not_commit_an_unsigned_decision(env: FakeEnvironment, tmp_path: Path) -> None:
+    """No signers are configured yet. The replica retakes the snapshot that an older release left unfinished."""
+    Replica(env, "a", fencing=1).decide_without_commit()
+    env.store.signatures = Person(tmp_path, "owner").signatures()
+    replica = Replica(env, "b", fencing=2)
+    assert isinstance(replica.acquire(), BusySlot)
+    env.clock.advance(60)
 
-    def race(key: str) -> None:
-        world.store.faults.between_look_and_put = None
-        world.arbiters["b"].decide(theirs, second)
+    manifest = replica.decide_without_commit()
+    put_manifest(env.archive, manifest)
 
-    world.store.faults.between_look_and_put = race
-    world.arbiters["a"].decide(mine, first)  # nobody is refused: both go on to put their manifests
-    for manifest in (first, second):
-        put_manifest(world.archive, manifest)
-
-    assert len(world.committed) == 2
+    assert committed_manifests(env) == [env.layout.manifest(manifest.snapshot_id)]
 
 
-def run(world: SlotWorld, name: str, fencing: int | None) -> Iterator[str]:
-    """One look at the slot, as the operator makes it, with a stop after each step that the store sees."""
-    while not isinstance(entry := world.enter(name, fencing), CompletedSlot):
-        yield "looked"
-        if isinstance(entry, BusySlot):
-            world.clock.advance(entry.seconds)
+def test_snapshot_that_is_being_deleted_is_not_committed_again(env: FakeEnvironment) -> None:
+    """The manifest is deleted first. A replica that sees this state waits, and then finds that the data is missing."""
+    manifest = Replica(env, "a").decide_without_commit()
+    replica = Replica(env, "b")
+    assert isinstance(replica.acquire(), BusySlot)
+
+    env.store.lose(env.layout.data(manifest.snapshot_id))
+    env.clock.advance(60)
+
+    assert isinstance(replica.acquire(), CompletedSlot)
+    assert committed_manifests(env) == []
+
+
+def test_race_can_produce_two_snapshots_without_conditional_writes(env: FakeEnvironment) -> None:
+    """This is a documented limit of stores that ignore If-None-Match."""
+    env.store = FakeObjectStore(now=env.clock.now, put_if_absent=False)
+    first = Replica(env, "a", fencing=1)
+    second = Replica(env, "b", fencing=2)
+    first_claim = first.acquire()
+    second_claim = second.acquire()
+    first_manifest = upload_data(env)
+    second_manifest = upload_data(env)
+
+    def decide_concurrently(key: str) -> None:
+        env.store.faults.between_look_and_put = None
+        second.arbiter.decide(second_claim, second_manifest)
+
+    env.store.faults.between_look_and_put = decide_concurrently
+
+    first.arbiter.decide(first_claim, first_manifest)  # Neither decision is rejected, so both replicas commit.
+    put_manifest(env.archive, first_manifest)
+    put_manifest(env.archive, second_manifest)
+
+    assert len(committed_manifests(env)) == 2
+
+
+def slot_steps(env: FakeEnvironment, replica: Replica) -> Iterator[str]:
+    """Process the slot as the operator does, and pause after each step that accesses the store."""
+    while not isinstance(slot := replica.acquire(), CompletedSlot):
+        yield "checked"
+        if isinstance(slot, BusySlot):
+            env.clock.advance(slot.seconds)
             continue
-        manifest = world.upload()
+        manifest = upload_data(env)
         yield "uploaded"
         try:
-            world.arbiters[name].decide(entry, manifest)
+            replica.arbiter.decide(slot, manifest)
         except Busy:
-            discard_folder(world.archive, manifest.snapshot_id)
+            discard_folder(env.archive, manifest.snapshot_id)
             return
         yield "decided"
-        put_manifest(world.archive, manifest)
+        put_manifest(env.archive, manifest)
         yield "committed"
 
 
 @settings(max_examples=3 * settings.default.max_examples)
 @given(
-    fencings=st.lists(st.none() | st.integers(1, 4), min_size=2, max_size=4),
-    order=st.lists(st.tuples(st.integers(0, 3), st.sampled_from(["step", "step", "step", "die"])), max_size=40),
+    fencing_tokens=st.lists(st.none() | st.integers(1, 4), min_size=2, max_size=4),
+    turns=st.lists(st.tuples(st.integers(0, 3), st.sampled_from([False, False, False, True])), max_size=40),
 )
-def test_one_snapshot_comes_of_a_slot(fencings: list[int | None], order: list[tuple[int, str]]) -> None:
-    """With or without leases, in any order, with deaths anywhere; a survivor sees to it that there is one."""
-    world = SlotWorld()
-    runs = {number: run(world, f"r{number}", fencing) for number, fencing in enumerate(fencings)}
-    for number, action in order:
-        if number in runs and (action == "die" or next(runs[number], None) is None):
-            del runs[number]
-        assert len(world.committed) <= 1
+def test_any_interleaving_with_crashes_produces_exactly_one_snapshot(
+    fencing_tokens: list[int | None], turns: list[tuple[int, bool]]
+) -> None:
+    """In each turn, one replica runs a step or crashes. At least one replica then runs to completion."""
+    env = FakeEnvironment()
+    running = {
+        number: slot_steps(env, Replica(env, f"r{number}", fencing=token))
+        for number, token in enumerate(fencing_tokens)
+    }
 
-    for each in (run(world, "survivor", None), *runs.values()):
-        list(each)
+    for number, crashes in turns:
+        if number in running and (crashes or next(running[number], None) is None):
+            del running[number]
+        assert len(committed_manifests(env)) <= 1
+    for steps in (slot_steps(env, Replica(env, "survivor")), *running.values()):
+        list(steps)
 
-    assert len(world.committed) == 1
+    assert len(committed_manifests(env)) == 1
