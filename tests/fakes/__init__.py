@@ -1,4 +1,4 @@
-"""One honest fake per port: real behaviour in memory, with knobs for the faults that are hard to make on purpose.
+"""In-memory implementations of the ports, with options that inject faults.
 
-A fake passes the same contract suite as the real adapter (tests/contract); what it cannot do, it refuses loudly.
+A fake passes the same contract suite as the real adapter (tests/contract). Unsupported operations raise an error.
 """

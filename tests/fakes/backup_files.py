@@ -1,4 +1,4 @@
-"""Backups as etcd sends them and as other tools pack them."""
+"""Builds etcd snapshots, and the archives in which other backup tools store them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from fakes.etcd_database import EtcdDatabase
 
 
 def snapshot_bytes(keys: int = 50) -> bytes:
-    """Return a snapshot with its trailer; each number of keys is another revision."""
+    """Return a snapshot with its trailing checksum. The number of keys determines the revision."""
     database = EtcdDatabase.of_keys(keys).to_bytes()
     return database + hashlib.sha256(database).digest()
 
@@ -24,18 +24,19 @@ def flipped(body: bytes, place: int) -> bytes:
 
 
 def zipped(files: Mapping[str, bytes]) -> bytes:
-    made = io.BytesIO()
-    with zipfile.ZipFile(made, "w", zipfile.ZIP_DEFLATED) as archive:
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, body in files.items():
             archive.writestr(name, body)
-    return made.getvalue()
+    return buffer.getvalue()
 
 
 def tarred(files: Mapping[str, bytes], *, written_at: float = 0) -> bytes:
-    made = io.BytesIO()
-    with tarfile.open(fileobj=made, mode="w") as archive:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as archive:
         for name, body in files.items():
             entry = tarfile.TarInfo(name)
-            entry.size, entry.mtime = len(body), written_at
+            entry.size = len(body)
+            entry.mtime = written_at
             archive.addfile(entry, io.BytesIO(body))
-    return made.getvalue()
+    return buffer.getvalue()

@@ -1,4 +1,4 @@
-"""One address in front of several ports of this machine: a load balancer that does not look who is up."""
+"""A round-robin TCP load balancer on loopback, without health checks."""
 
 from __future__ import annotations
 
@@ -14,30 +14,30 @@ DOWN: Literal["down"] = "down"
 
 
 class Balancer(contextlib.ExitStack):
-    """Leads each connection to the next of its ways: a port, or `DOWN` (closed at once)."""
+    """Forwards each connection to the next backend. A backend is a port, or `DOWN` to close the connection."""
 
-    def __init__(self, *ways: int | str) -> None:
+    def __init__(self, *backends: int | str) -> None:
         super().__init__()
         self.connections = 0
-        self._ways = itertools.cycle(ways)
+        self._ways = itertools.cycle(backends)
         self._open: list[socket.socket] = []
         self.callback(self.cut)
         self.address = f"127.0.0.1:{self.enter_context(listening(self._lead))}"
 
     def cut(self) -> None:
-        """Break every connection; new ones are led on."""
-        opened, self._open = self._open, []
-        for each in opened:
+        """Drop all open connections. New connections are still forwarded."""
+        connections, self._open = self._open, []
+        for connection in connections:
             with contextlib.suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
+                connection.shutdown(socket.SHUT_RDWR)
 
-    def _lead(self, near: socket.socket) -> None:
+    def _lead(self, client: socket.socket) -> None:
         self.connections += 1
-        if (way := next(self._ways)) != DOWN:
-            with socket.create_connection(("127.0.0.1", way)) as far:
-                self._open += (near, far)
-                threading.Thread(target=_pipe, args=(near, far), daemon=True).start()
-                _pipe(far, near)
+        if (backend := next(self._ways)) != DOWN:
+            with socket.create_connection(("127.0.0.1", backend)) as server:
+                self._open += (client, server)
+                threading.Thread(target=_pipe, args=(client, server), daemon=True).start()
+                _pipe(server, client)
 
 
 def _pipe(source: socket.socket, target: socket.socket) -> None:

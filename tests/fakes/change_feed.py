@@ -1,14 +1,13 @@
-"""The watch of a FakeCluster: what it commits comes to every feed that is open.
+"""The Watch API of a FakeCluster. Every open feed receives the changes that the cluster commits.
 
     feeds = FakeChangeFeeds(cluster)
-    with feeds.follow(cluster["m1"].endpoint, since=None, deadline=5) as feed:
+    with feeds.open_feed(cluster["m1"].endpoint, since=None, deadline=5) as feed:
         cluster.commit((b"a", b"1"), (b"b", None))    # one revision
-        feeds.left_out.add(7)                         # as a member does that loses events
-        cluster.elect(None)                           # ends every feed, as `hasleader` does
+        feeds.dropped_revisions.add(7)                # simulates a member that loses events
+        cluster.elect(None)                           # fails every feed, as etcd's `hasleader` option does
 
-Rules this fake keeps:
-- Waiting is real: a feed wakes when something is committed, or when it is cancelled.
-- A compaction takes what it takes in etcd: a feed from the compact revision on may lack its deletions.
+A feed blocks until a change is committed or the feed is canceled. As in etcd, a feed that starts at the compact
+revision may miss the deletions of that revision.
 """
 
 from __future__ import annotations
@@ -45,18 +44,22 @@ class FakeChangeFeed:
     """Implements ports.etcd.ChangeFeed."""
 
     def __init__(self, feeds: FakeChangeFeeds, endpoint: str, since: int | None, deadline: float) -> None:
-        self.endpoint, self._cluster, self._left_out = endpoint, feeds.cluster, feeds.left_out
+        self.endpoint = endpoint
+        self._cluster = feeds.cluster
+        self._left_out = feeds.left_out
         self._member = self._cluster.reach(endpoint, deadline)
         self._need_leader()
         self.initial_position = self.position(deadline=deadline)
         if since is not None and since > self.initial_position.revision:
             raise self._unavailable("future", since)
-        self._is_cancelled, self._may_lack_first = False, since is not None
+        self._is_cancelled = False
+        self._may_lack_first = since is not None
         self._next = self.initial_position.revision + 1 if since is None else since
 
     def position(self, *, deadline: float) -> ClusterPosition:
         with self._cluster.changed:
-            member, cluster_id = self._member, self._member.cluster_id or self._cluster.cluster_id
+            member = self._member
+            cluster_id = member.cluster_id or self._cluster.cluster_id
             return ClusterPosition(
                 cluster_id, member.id, member.revision, member.raft_term, member.raft_index, member.version
             )
@@ -86,17 +89,19 @@ class FakeChangeFeed:
 
     def _new(self) -> list[Record]:
         records = self._cluster.history.records
-        return [each for each in records if each.main >= self._next and each.main not in self._left_out]
+        return [record for record in records if record.main >= self._next and record.main not in self._left_out]
 
     def _take(self) -> ReceivedChanges:
-        new, revisions = self._new(), []
-        for revision, records in groupby(new, key=lambda each: each.main):
+        pending = self._new()
+        revisions = []
+        for revision, records in groupby(pending, key=lambda record: record.main):
             if revision != self._next and not (self._may_lack_first and revision == self._next + 1):
                 raise self._unavailable("missing", self._next)
-            revisions.append([each.event for each in records])
-            self._next, self._may_lack_first = revision + 1, False
-        leases = {to_int64(parse_protobuf(each.stored).integers.get(6, 0)) for each in new}
-        return ReceivedChanges(new[0].main, revisions, leases - {0})
+            revisions.append([record.event for record in records])
+            self._next = revision + 1
+            self._may_lack_first = False
+        leases = {to_int64(parse_protobuf(record.stored).integers.get(6, 0)) for record in pending}
+        return ReceivedChanges(pending[0].main, revisions, leases - {0})
 
     def _need_leader(self) -> None:
         if not self._cluster.leader_id(self._member):

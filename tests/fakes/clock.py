@@ -1,4 +1,4 @@
-"""Time that passes only when a test says so, and tokens that can be told apart."""
+"""Deterministic clocks and tokens."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ MORNING = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
 
 
 class FakeClock:
-    """Both clocks of the port, moved by `advance`, from any thread; usable as the `advance` of a FakeCluster."""
+    """A wall clock and a monotonic clock that move only when `advance` is called.
+
+    `advance` is thread-safe, and can be passed to a FakeCluster.
+    """
 
     def __init__(self, now: datetime = MORNING) -> None:
         self._now = now
@@ -32,10 +35,10 @@ class FakeClock:
 
 
 class UnhurriedClock:
-    """Tells the time of another clock, and lets no deadline come.
+    """Wraps a clock and freezes its monotonic time, so that no deadline expires.
 
-    For what asks several members side by side, where one that hangs moves the other clock: the time of that one's
-    deadline would be over for all of them, and whoever had not answered yet would be silent, or not, by chance.
+    Use it for code that queries members concurrently. A hanging fake member advances the wrapped clock past the shared
+    deadline, which would make the other members time out depending on thread scheduling.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -49,7 +52,7 @@ class UnhurriedClock:
 
 
 class CountingTokens:
-    """Tokens in order: 000000000001, 000000000002, …"""
+    """Returns sequential tokens: 000000000001, 000000000002 and so on."""
 
     def __init__(self) -> None:
         self._numbers = count(1)

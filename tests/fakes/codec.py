@@ -1,9 +1,8 @@
-"""An envelope in memory that keeps the contract of the port and needs no library.
+"""A fake encoder and decoder that satisfy the codec contract without the zstd and age libraries.
 
-Rules this fake keeps:
-- It names its stages as the real one does, `zstd` and `age`, so that manifests look alike. `zstd` is zlib inside;
-  `age` is a line with the recipients, every byte inverted, and an end mark.
-- An identity is the name of its recipient.
+The stages have their real names, so that manifests are realistic. The `zstd` stage uses zlib. The `age` stage writes a
+line with the recipients, the data with every byte inverted, and an end marker. An identity is the same string as its
+recipient:
 
     encoder = FakeEncoder(recipients=("age1alice",))
     decoder = FakeDecoder(identities=("age1alice",))
@@ -35,8 +34,8 @@ class FakeEncoder:
         return zstd + age
 
     def encode(self, chunks: Iterator[bytes], write: Write) -> None:
-        for piece in self._encrypted(self._compressed(chunks)):
-            write(piece)
+        for chunk in self._encrypted(self._compressed(chunks)):
+            write(chunk)
 
     def _compressed(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         if not self._compress:
@@ -73,7 +72,7 @@ class FakeDecoder:
             raise UnsupportedFormat(
                 "the file uses an encoding that this version of etcd-dr does not support", subject=subject
             )
-        yield _unpacked(b"".join(chunks), subject)
+        yield _decompress(b"".join(chunks), subject)
 
     def decode(
         self,
@@ -97,33 +96,33 @@ class FakeDecoder:
         if "age" in names:
             body = self._decrypted(body, subject)
         if "zstd" in names:
-            body = _unpacked(body, subject)
+            body = _decompress(body, subject)
         if len(body) > limit_bytes:
             raise SnapshotDamaged(f"the decoded data exceeds the {limit_bytes}-byte limit", subject=subject)
         if body:
             write(body)
 
     def _decrypted(self, body: bytes, subject: str) -> bytes:
-        header, newline, inside = body.partition(b"\n")
-        if not header.startswith(_HEADER) or not newline or not inside.endswith(_END):
+        header, newline, payload = body.partition(b"\n")
+        if not header.startswith(_HEADER) or not newline or not payload.endswith(_END):
             raise SnapshotDamaged("the age data is damaged", subject=subject)
         recipients = header.removeprefix(_HEADER).decode(errors="replace").split(",")
         if not set(recipients) & set(self._identities):
             raise DecryptionFailed(
                 f"no age identity matches: the file is encrypted to {', '.join(recipients)}", subject=subject
             )
-        return inside.removesuffix(_END).translate(_INVERTED)
+        return payload.removesuffix(_END).translate(_INVERTED)
 
 
-def _unpacked(body: bytes, subject: str) -> bytes:
-    unpacker = zlib.decompressobj()
+def _decompress(body: bytes, subject: str) -> bytes:
+    decompressor = zlib.decompressobj()
     try:
-        plain = unpacker.decompress(body)
+        data = decompressor.decompress(body)
     except zlib.error as error:
         raise SnapshotDamaged("the zstd data is damaged", subject=subject) from error
-    if not unpacker.eof or unpacker.unused_data:
+    if not decompressor.eof or decompressor.unused_data:
         raise SnapshotDamaged(
             "the zstd data is damaged: unexpected end of file, or unexpected data after the end of the stream",
             subject=subject,
         )
-    return plain
+    return data

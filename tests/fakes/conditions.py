@@ -1,4 +1,4 @@
-"""Conditions and messages as tests write them down."""
+"""Builds findings and notifications for the notifier tests."""
 
 from __future__ import annotations
 
@@ -25,10 +25,13 @@ def message(
     at: datetime = MORNING,
     cluster: str = "prod",
 ) -> Notification:
-    """Return a message about these, or about a member that does not answer."""
-    told = conditions or (condition(),)
+    """Return a notification about the conditions. The default condition is an unreachable member."""
+    findings = conditions or (condition(),)
     return Notification(
         cluster,
         at,
-        tuple(NotificationItem(change, each, since=at, runbook_url="https://example.com/page.md") for each in told),
+        tuple(
+            NotificationItem(change, finding, since=at, runbook_url="https://example.com/page.md")
+            for finding in findings
+        ),
     )

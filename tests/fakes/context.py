@@ -1,4 +1,4 @@
-"""What the workflows of one process share, made of fakes; a test names the parts that it looks at."""
+"""Builds a workflow `Context` from fakes. A test passes in only the parts that it inspects or controls."""
 
 from __future__ import annotations
 

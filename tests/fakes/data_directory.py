@@ -1,6 +1,7 @@
-"""A member's data directory that was made here: a database, and a log that has more.
+"""Builds a member's data directory, whose write-ahead log (WAL) can be ahead of its database.
 
-The database has what was written until `flush`. `purge` begins the log anew behind that, as etcd deletes old files.
+Writes go to the WAL immediately, and to the database on `flush`. `purge` replaces the WAL with an empty file, which
+simulates etcd deleting old WAL files.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class FakeDataDirectory:
         return self._wal / self.log.name
 
     def write(self, *operations: tuple[bytes, bytes | None]) -> int:
-        """Put, or with None delete, several keys in one transaction; return its revision."""
+        """Write keys in one transaction, and return its revision. A value of None deletes the key."""
         requests: list[Request] = [delete(key) if value is None else put(key, value) for key, value in operations]
         self.log.add(txn([], requests))
         self._save()
@@ -45,7 +46,7 @@ class FakeDataDirectory:
         self.flush()
 
     def flush(self) -> None:
-        """Write to the database what was applied by now."""
+        """Write all changes so far to the database file."""
         buckets = self.history.buckets()
         buckets[b"meta"][b"consistent_index"] = self.log.index.to_bytes(8)
         self.database.write_bytes(BoltFile(buckets).data)
@@ -62,9 +63,14 @@ class FakeDataDirectory:
 
 @contextmanager
 def opened(path: Path, *, wal: Path | None = None, notes: list[str] | None = None) -> Iterator[KeyHistory]:
-    """Lend what the product reads in a data directory. It may have something to say only where there are `notes`."""
-    found, told = find_data_directory(path, wal=wal), [] if notes is None else notes
+    """Yield the key history that etcd-dr reads from a data directory.
+
+    If a list is passed, it collects the warnings. Otherwise, any warning fails the test.
+    """
+    directory = find_data_directory(path, wal=wal)
+    warnings = [] if notes is None else notes
     scratch = MemoryScratch(limit_bytes=1 << 28)
-    with open_data_directory(found, scratch=scratch, warn=told.append, context=fake_context()) as database:
+    with open_data_directory(directory, scratch=scratch, warn=warnings.append, context=fake_context()) as database:
         yield database.versions
-    assert notes is not None or not told, told
+    if notes is None:
+        assert warnings == []

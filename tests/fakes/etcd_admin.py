@@ -1,12 +1,4 @@
-"""The side of a fake cluster that changes it: members come and go, alarms are taken back, keys are written.
-
-- `lagging` holds names of learners that are not in step yet: promoting them is refused, as etcd does.
-- `now` is the members' clock: its second goes into the ids of new members, as in etcd, and a removed id is refused.
-- `cut_off` names calls whose next one is done and then answered as an election does: timed out.
-- `late` names calls whose next one is answered so too, and is done only as the same is asked once more.
-- `has_users`: a follower's promotion times out, because it reaches the leader without the login.
-- `too_few_started` makes removing a member refused, as etcd does where too few started members would be left.
-"""
+"""The administrative API of a FakeCluster: membership changes, alarms, compaction and writes."""
 
 from __future__ import annotations
 
@@ -28,10 +20,17 @@ class FakeAdminConnector(FakeEtcdConnector):
     def __init__(self, cluster: FakeCluster, *, now: Callable[[], datetime] = lambda: MORNING) -> None:
         super().__init__(cluster)
         self.now = now
+        """The members' clock. As in etcd, a new member's ID depends on the time, and a removed ID is rejected."""
         self.lagging: set[int] = set()
-        self.too_few_started = self.has_users = False
+        """IDs of the learners that cannot be promoted because they have not caught up with the leader."""
+        self.too_few_started = False
+        """Reject member removals, as etcd does if too few started members would remain."""
+        self.has_users = False
+        """Time out promotions sent to a follower, which forwards them to the leader without the credentials."""
         self.cut_off: set[str] = set()
+        """Methods whose next call takes effect but times out, as during a leader election."""
         self.late: set[str] = set()
+        """Methods whose next call times out, and takes effect only when the method is called again."""
         self.under_way: dict[str, Callable[[], object]] = {}
 
     def connect_admin(self, endpoint: str) -> FakeEtcdAdmin:
@@ -53,8 +52,8 @@ class FakeEtcdAdmin(FakeConnection):
         return Member(learner.id, "", tuple(peer_urls), (), True)
 
     def _add_learner(self, peer_urls: Sequence[str]) -> FakeMember:
-        taken = {url for member in self._cluster.members for url in member.row.peer_urls}
-        if taken & set(peer_urls):
+        used_urls = {url for member in self._cluster.members for url in member.row.peer_urls}
+        if used_urls & set(peer_urls):
             raise self._refused("Peer URLs already exists", "exists")
         if any(member.is_learner for member in self._cluster.members):
             raise self._refused("too many learner members in cluster", "too-many-learners")
@@ -63,7 +62,7 @@ class FakeEtcdAdmin(FakeConnection):
         if new_id in self._cluster.removed:
             raise self._refused("member not found", "id-removed")
         learner = FakeMember("", new_id, f"https://{host}:2379", is_learner=True, peer_urls=tuple(peer_urls))
-        learner.refuses = True  # nobody has started it yet
+        learner.refuses = True  # the learner has not been started yet
         self._cluster.members.append(learner)
         self._connector.lagging.add(learner.id)
         return learner
@@ -148,8 +147,8 @@ class FakeEtcdAdmin(FakeConnection):
         return len(self._living("count_keys", revision, deadline))
 
     def sample_keys(self, keys: Sequence[bytes], *, revision: int = 0, deadline: float) -> dict[bytes, bytes]:
-        living = self._living("sample_keys", revision, deadline)
-        return {key: living[key].stored for key in keys if key in living}
+        records = self._living("sample_keys", revision, deadline)
+        return {key: records[key].stored for key in keys if key in records}
 
     def _living(self, call: str, revision: int, deadline: float) -> dict[bytes, Record]:
         if revision > self._serve(call, deadline).revision:
@@ -170,11 +169,11 @@ class FakeEtcdAdmin(FakeConnection):
             self._connector.cut_off.remove(call)
             raise self._cut_off()
 
-    def _may_be_late(self, call: str, do: Callable[[], object]) -> None:
-        """Let this call be one that comes through later, and an earlier one come through now."""
+    def _may_be_late(self, call: str, apply: Callable[[], object]) -> None:
+        """Defer this call if it is marked as delayed. Otherwise, apply any call that was deferred earlier."""
         if call in self._connector.late:
             self._connector.late.remove(call)
-            self._connector.under_way[call] = do
+            self._connector.under_way[call] = apply
             raise self._cut_off()
         self._connector.under_way.pop(call, lambda: None)()
 

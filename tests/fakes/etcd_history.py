@@ -1,10 +1,10 @@
-"""A keyspace with its history, and etcd's answers about it worked out the slow and obvious way.
+"""A simple reference model of etcd's MVCC key space.
 
-Rules this fake keeps:
-- It is a model of mvcc, not of the reader: revisions, compactions and HashKV are written down here as etcd's sources
-  have them (mvcc/kvstore.go, mvcc/key_index.go, mvcc/hash.go), one record at a time.
-- `buckets` gives the content that `fakes.bolt_file` lays out.
-- It is the only keyspace of the tests: a fake cluster holds one, and a fake database is one with members and users.
+Revisions, compaction and HashKV follow etcd's source (mvcc/kvstore.go, mvcc/key_index.go, mvcc/hash.go), one record at
+a time. The model is independent of etcd-dr's database reader, so tests can compare the two.
+
+`buckets` returns the content for `fakes.bolt_file`. FakeCluster stores its keys in this model, and EtcdDatabase extends
+it with members and users.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Record(NamedTuple):
 
     @property
     def event(self) -> bytes:
-        """The record as a watch sends it (mvccpb.Event)."""
+        """The record encoded as a watch event (mvccpb.Event)."""
         if self.is_deletion:
             return number_field(1, _DELETION) + text_field(2, self.stored + number_field(3, self.main))
         return text_field(2, self.stored)
@@ -42,33 +42,34 @@ class Record(NamedTuple):
 
 @dataclass
 class EtcdHistory:
-    """What was written, in order. A compaction removes at once, unless it is left unfinished."""
+    """The stored records in revision order, and the revisions of the last scheduled and finished compactions."""
 
     revision: int = 1
     scheduled: int | None = None
     finished: int | None = None
     records: list[Record] = field(default_factory=list)
     _lives: dict[bytes, tuple[int, int]] = field(default_factory=dict)
+    """The create revision and the version of each live key."""
 
     def copy(self, **changes: object) -> Self:
-        """Return a keyspace that goes on by itself from here."""
+        """Return an independent copy, with the specified fields replaced."""
         return replace(self, records=[*self.records], _lives={**self._lives}, **changes)
 
     def put(self, key: bytes, value: bytes = b"", *, lease: int = 0) -> int:
-        """Write one key in a transaction of its own; return the revision."""
+        """Write one key, and return the new revision."""
         return self.transact([(key, value)], lease=lease)
 
     def delete(self, key: bytes) -> int:
-        """Delete one key, if it is there; return the revision."""
+        """Delete one key if it exists, and return the current revision."""
         return self.transact([(key, None)])
 
     def transact(self, operations: list[tuple[bytes, bytes | None]], *, lease: int = 0) -> int:
-        """Write (or with None delete) several keys at one revision."""
-        done = [(key, value) for key, value in operations if value is not None or key in self._lives]
-        if not done:
+        """Write several keys at one revision. A value of None deletes the key."""
+        effective = [(key, value) for key, value in operations if value is not None or key in self._lives]
+        if not effective:
             return self.revision
         self.revision += 1
-        for sub, (key, value) in enumerate(done):
+        for sub, (key, value) in enumerate(effective):
             if value is None:
                 del self._lives[key]
                 stored = key_value(key)
@@ -82,13 +83,14 @@ class EtcdHistory:
         return self.revision
 
     def compact(self, revision: int, *, keeps_deletions: bool = True, removes: int | None = None) -> None:
-        """Compact as etcd does; `removes` stops after so many records, as a crash or a snapshot in between would.
+        """Compact the history up to `revision`.
 
-        `keeps_deletions` is 3.5.16 and later: a deletion at the compact revision itself stays.
+        `max_removals` leaves the compaction unfinished after that many records, as seen after a crash or in a
+        concurrent snapshot. `keeps_deletions` keeps a deletion at the compact revision, as etcd 3.5.16 and later do.
         """
         self.scheduled = revision
         last = self._last_up_to(revision)
-        doomed = [
+        obsolete = [
             record
             for record in self.records
             if record.main <= revision
@@ -97,23 +99,23 @@ class EtcdHistory:
                 or (record.is_deletion and not (keeps_deletions and record.main == revision))
             )
         ]
-        gone = set(doomed[:removes])
-        self.records = [record for record in self.records if record not in gone]
+        removed = set(obsolete[:removes])
+        self.records = [record for record in self.records if record not in removed]
         if removes is None:
             self.finished = revision
 
     def raise_revision(self, by: int) -> None:
-        """Do what `--bump-revision --mark-compacted` does: an empty record there, and nothing is removed."""
+        """Simulate `--bump-revision --mark-compacted`, which adds an empty record and removes nothing."""
         self.revision = self.scheduled = self.finished = self.revision + by
         self.records.append(Record(self.revision, 0, b"", is_deletion=False, stored=b""))
 
     def living(self, revision: int = 0) -> dict[bytes, Record]:
-        """Return the newest record of each key that a Range at this revision has; 0: now."""
+        """Return the newest record of each key that exists at `revision`. Revision 0 is the current revision."""
         last = self._last_up_to(revision) if revision else {record.key: record for record in self.records}
         return {key: record for key, record in last.items() if key and not record.is_deletion}
 
     def live_keys(self) -> set[bytes]:
-        """Return the keys that a Range over everything has."""
+        """Return the keys that exist at the current revision."""
         return set(self._lives)
 
     @property
@@ -121,7 +123,7 @@ class EtcdHistory:
         return max(-1 if self.scheduled is None else self.scheduled, -1 if self.finished is None else self.finished)
 
     def hash_kv(self, revision: int, compact_revision: int) -> int:
-        """Return etcd's HashKV: kvHasher.WriteKeyValue over every record, with `keep` as the index gives it."""
+        """Return etcd's HashKV. This follows kvHasher.WriteKeyValue, where `keep` comes from the key index."""
         keep = {(record.main, record.sub) for record in self._last_up_to(revision).values() if not record.is_deletion}
         checksum = crc32c.crc32c(b"key")
         for record in self.records:
@@ -163,32 +165,32 @@ class EtcdHistory:
 
 
 def revision_key(main: int, sub: int) -> bytes:
-    """Return a revision as a key of the bucket `key`."""
+    """Encode a revision as a key of the `key` bucket."""
     return main.to_bytes(8) + b"_" + sub.to_bytes(8)
 
 
 def key_value(
     key: bytes, *, create: int = 0, mod: int = 0, version: int = 0, value: bytes = b"", lease: int = 0
 ) -> bytes:
-    """Return a mvccpb.KeyValue: ascending fields, those that are zero left out."""
-    out = (
+    """Encode an mvccpb.KeyValue, with fields in ascending order and zero values omitted."""
+    encoded = (
         text_field(1, key)
         + number_field(2, create)
         + number_field(3, mod)
         + number_field(4, version)
         + text_field(5, value)
     )
-    return out + number_field(6, lease)
+    return encoded + number_field(6, lease)
 
 
 def varint(value: int) -> bytes:
     """Return a protobuf varint of an int64."""
     value %= 1 << 64
-    out = bytearray()
+    encoded = bytearray()
     while value >= 0x80:
-        out.append(value & 0x7F | 0x80)
+        encoded.append(value & 0x7F | 0x80)
         value >>= 7
-    return bytes([*out, value])
+    return bytes([*encoded, value])
 
 
 def status_hash(buckets: dict[bytes, dict[bytes, bytes]]) -> int:

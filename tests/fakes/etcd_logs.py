@@ -1,4 +1,4 @@
-"""What the end of etcd's log looks like for each cause of domain/health/log_causes.py, by its code."""
+"""Sample etcd log lines for each finding code in domain/health/log_causes.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs that are said to be there; none of them is ever run."""
+"""A fake list of installed etcd programs. The programs do not exist and are never run."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ class FakePrograms:
         return ("/opt/etcd", "PATH")
 
     def find(self, name: ProgramName) -> tuple[EtcdProgram, ...]:
-        found = [version for version in map(EtcdVersion.parse, self.versions.get(name, [])) if version]
-        return tuple(EtcdProgram(name, Path(f"/opt/etcd/{version}/{name}"), version) for version in sorted(found))
+        versions = [version for version in map(EtcdVersion.parse, self.versions.get(name, [])) if version]
+        return tuple(EtcdProgram(name, Path(f"/opt/etcd/{version}/{name}"), version) for version in sorted(versions))

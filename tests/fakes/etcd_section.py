@@ -1,4 +1,4 @@
-"""How a test reaches a cluster that it made itself: the configuration section, certificates, a connection."""
+"""Configuration, certificates and connections for the etcd servers that tests start."""
 
 from __future__ import annotations
 
@@ -14,30 +14,30 @@ from etcd_dr.config.connections import EtcdSection
 from etcd_dr.ports.context import Clock
 
 
-def etcd_section(endpoints: Iterable[str], tls: TlsFiles | None = None, **more: object) -> EtcdSection:
-    """Return how these endpoints are reached; `more` are fields of the section, and count before those of `tls`."""
+def etcd_section(endpoints: Iterable[str], tls: TlsFiles | None = None, **settings: object) -> EtcdSection:
+    """Return the `etcd` configuration section for the endpoints. `settings` take precedence over `tls`."""
     files = {"cacert": tls.ca, "cert": tls.certificate, "key": tls.key} if tls is not None else {}
-    return EtcdSection.model_validate({"endpoints": tuple(endpoints), **files, **more})
+    return EtcdSection.model_validate({"endpoints": tuple(endpoints), **files, **settings})
 
 
 def authority_in(directory: Path) -> LocalAuthority:
-    """Return a new authority that is valid for weeks around the machine's clock, by which `ssl` judges it."""
+    """Create a CA that is valid for 20 days before and after the real time, which `ssl` uses for validation."""
     now, margin = datetime.now(UTC), timedelta(days=20)
     return LocalAuthority(directory, valid_from=now - margin, valid_until=now + margin)
 
 
 def connected(
-    url: str, tls: TlsFiles | None = None, *, others: Iterable[str] = (), clock: Clock | None = None, **more: object
+    url: str, tls: TlsFiles | None = None, *, others: Iterable[str] = (), clock: Clock | None = None, **settings: object
 ) -> closing[Any]:
-    """Lend a connection to a member, which has an hour to take it unless `more` says otherwise."""
-    from etcd_dr.adapters.etcd.client import GrpcEtcdConnector  # noqa: PLC0415 - gRPC is loaded by those who use it
+    """Return a connection to a member as a context manager. The dial timeout defaults to one hour."""
+    from etcd_dr.adapters.etcd.client import GrpcEtcdConnector  # noqa: PLC0415 - loads gRPC
 
-    section = etcd_section(dict.fromkeys([*others, url]), tls, **{"dial_timeout": "1h", **more})
+    section = etcd_section(dict.fromkeys([*others, url]), tls, **{"dial_timeout": "1h", **settings})
     return closing(GrpcEtcdConnector(section, clock=clock or SystemClock()).connect(url))
 
 
 class HeldClock(SystemClock):
-    """No stream stalls on this clock, however slow the machine is, until it `runs`."""
+    """A clock whose monotonic time is frozen until `is_running` is set, so that a slow machine causes no timeouts."""
 
     runs = False
 

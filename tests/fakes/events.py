@@ -1,4 +1,4 @@
-"""Events and progress that are remembered, so that a test can ask what the world was told."""
+"""Records events and progress updates, so that tests can assert on them."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ class RecordingEvents:
         self.told.append(Told(event, level, fields))
 
     def of(self, event: str) -> list[Told]:
-        """Return what was told under this name, in order."""
-        return [told for told in self.told if told.event == event]
+        """Return the events with this name, in the order in which they were emitted."""
+        return [record for record in self.told if record.event == event]
 
     @property
     def names(self) -> list[str]:
-        return [told.event for told in self.told]
+        return [record.event for record in self.told]
 
 
 @dataclass
@@ -48,4 +48,4 @@ class RecordingProgress:
         self.count_bytes += count_bytes
 
     def finish(self) -> None:
-        """Nothing to remember."""
+        """Do nothing."""

@@ -1,27 +1,22 @@
-"""The Kubernetes API of a recovered control plane in memory, to be bent: not ready yet, silent, led by the dead.
+"""An in-memory Kubernetes API of a recovered control plane.
 
-- What the controllers, the scheduler and a kubelet do is done by `make_account`, `bind` and `run`; with `works`
-  each of them acts as soon as it is asked for.
-- Every write has a revision of its own, after `since`; the leads came with the data, at its first revision.
+It can simulate unready API servers, unresponsive nodes and stale leader leases. Each write gets a new revision after
+`restored_revision`. The initial leader leases are part of the restored data, and have revision 1.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiUnreachable, KubernetesError
 from etcd_dr.ports.kubernetes import ApiAccess, LeaderLease, PodTrial
 
-T = TypeVar("T")
-
 
 @dataclass
 class FakeTrial:
-    """A namespace with its account and its pod."""
+    """The state of a test namespace, with its service account and its pod."""
 
     has_account: bool = False
     has_pod: bool = False
@@ -31,23 +26,28 @@ class FakeTrial:
 
 @dataclass
 class FakeKubernetes:
-    """What all API servers of a cluster see. `nodes`: whether each is ready."""
+    """The state that all API servers of a cluster share."""
 
     nodes: dict[str, bool]
+    """Readiness by node name."""
     since: int = 1_000_000_000
     works: bool = True
+    """Whether test pods start automatically. If False, call `create_service_account`, `bind_pod` and `run_pod`."""
     policy: str = ""
+    """If set, an admission policy rejects the test pod with this message."""
     leads: dict[str, LeaderLease] = field(default_factory=dict)
     heard: dict[str, int] = field(default_factory=dict)
+    """The revision of each node's last heartbeat."""
     trials: dict[str, FakeTrial] = field(default_factory=dict)
     requests: list[SigningRequest] = field(default_factory=list)
     deleted: list[str] = field(default_factory=list)
     failing: dict[str, list[tuple[str, ...] | KubernetesError]] = field(default_factory=dict)
-    """By URL: what an API server answers first, one for each question: the checks that fail, or an error."""
-    asked: list[str] = field(default_factory=list)
+    """The next failures of each API server, by URL. Each call consumes a tuple of failing checks or an error."""
+    asked: list[tuple[str, str]] = field(default_factory=list)
+    """The URL and the method name of each call."""
     closed_webhooks: tuple[BlockingWebhook, ...] = ()
     refuses: str = ""
-    """What every new object is answered; empty: they are taken."""
+    """If set, creating any object fails with this message."""
 
     def __post_init__(self) -> None:
         self.revision = self.since
@@ -61,10 +61,10 @@ class FakeKubernetes:
         return self.revision
 
     def open(self, access: ApiAccess) -> FakeApiServer:
-        """What RecoveryPorts.kubernetes takes."""
+        """Return a client for one API server. Pass this method as `RecoveryPorts.kubernetes`."""
         return FakeApiServer(self, access.url)
 
-    # What the other components do
+    # Actions of the other Kubernetes components.
 
     def ask_for_certificate(self, node: str) -> None:
         self.requests.append(SigningRequest("csr-1", "kubernetes.io/kubelet-serving", f"system:node:{node}"))
@@ -90,50 +90,48 @@ class FakeApiServer:
         self._url = url
 
     def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
-        return self._do("unready", lambda: ())
+        return self._record_call("failing_ready_checks") or ()
 
     def leader_lease(self, component: str, *, deadline: float) -> LeaderLease | None:
-        return self._do("lead", lambda: lead if (lead := self._cluster.leads.get(component)) and lead.holder else None)
+        self._require_ready("leader_lease")
+        lease = self._cluster.leads.get(component)
+        return lease if lease and lease.holder else None
 
     def release_leader_lease(self, lead: LeaderLease, *, deadline: float) -> bool:
-        def end() -> bool:
-            now = self._cluster.leads.get(lead.component)
-            if now is None or now.revision != lead.revision:
-                return False
-            self._cluster.leads[lead.component] = replace(lead, holder="", revision=self._cluster.write())
-            return True
-
-        return self._do("end_lead", end)
+        self._require_ready("release_leader_lease")
+        current = self._cluster.leads.get(lead.component)
+        if current is None or current.revision != lead.revision:
+            return False
+        self._cluster.leads[lead.component] = replace(lead, holder="", revision=self._cluster.write())
+        return True
 
     def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        def look() -> tuple[str, ...]:
-            silent, nodes = self._silent(since), self._cluster.nodes
-            return tuple(f"node {node} is not ready" for node in nodes if not nodes[node] or node in silent)
-
-        return self._do("lacking", look)
+        self._require_ready("control_plane_problems")
+        unresponsive = self._silent(since)
+        nodes = self._cluster.nodes
+        return tuple(f"node {node} is not ready" for node in nodes if not nodes[node] or node in unresponsive)
 
     def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        return self._do("silent_nodes", lambda: self._silent(since))
+        self._require_ready("unresponsive_nodes")
+        return self._silent(since)
 
     def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
-        return self._do("closed_webhooks", lambda: self._cluster.closed_webhooks)
+        self._require_ready("unavailable_webhooks")
+        return self._cluster.closed_webhooks
 
     def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
-        return self._do("try_out", lambda: self._try_out(name))
+        self._require_ready("advance_trial")
+        return self._try_out(name)
 
     def delete_trial(self, name: str, *, deadline: float) -> None:
-        def end() -> None:
-            if self._cluster.trials.pop(name, None) is not None:
-                self._cluster.deleted.append(name)
-
-        self._do("end_trial", end)
+        self._require_ready("delete_trial")
+        if self._cluster.trials.pop(name, None) is not None:
+            self._cluster.deleted.append(name)
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
-        def look() -> KubernetesStatus:
-            nodes = tuple(NodeReadiness(node, is_ready) for node, is_ready in self._cluster.nodes.items())
-            return KubernetesStatus(nodes, tuple(self._cluster.requests))
-
-        return self._do("sight", look)
+        self._require_ready("nodes_and_requests")
+        nodes = tuple(NodeReadiness(node, is_ready) for node, is_ready in self._cluster.nodes.items())
+        return KubernetesStatus(nodes, tuple(self._cluster.requests))
 
     def close(self) -> None:
         pass
@@ -144,18 +142,19 @@ class FakeApiServer:
     def _try_out(self, name: str) -> PodTrial:
         if self._cluster.refuses:
             raise KubernetesError(self._cluster.refuses, subject=self._url)
-        trial, works = self._cluster.trials.setdefault(name, FakeTrial()), self._cluster.works
+        trial = self._cluster.trials.setdefault(name, FakeTrial())
         if not trial.has_pod:
             if not trial.has_account:
-                trial.has_account = works
+                trial.has_account = self._cluster.works
                 return PodTrial(
                     "waiting for kube-controller-manager to create the default service account in the test namespace"
                 )
             if self._cluster.policy:
                 return PodTrial("", rejection=self._cluster.policy)
             trial.has_pod = True
-        if works and not trial.ran:
-            trial.node, trial.ran = trial.node or next(iter(self._cluster.nodes)), True
+        if self._cluster.works and not trial.ran:
+            trial.node = trial.node or next(iter(self._cluster.nodes))
+            trial.ran = True
             return PodTrial("waiting for kube-scheduler to schedule the test pod")
         if trial.ran:
             return PodTrial("", node=trial.node)
@@ -166,14 +165,15 @@ class FakeApiServer:
             node=trial.node,
         )
 
-    def _do(self, call: str, work: Callable[[], T]) -> T:
-        self._cluster.asked.append(f"{self._url} {call}")
-        answers = self._cluster.failing.get(self._url)
-        if answers:
-            first = answers.pop(0)
-            if isinstance(first, KubernetesError):
-                raise first
-            if call == "unready":
-                return first  # type: ignore[return-value]  # the checks that fail
-            raise ApiUnreachable(f"{call}: not ready", subject=self._url)
-        return work()
+    def _record_call(self, method: str) -> tuple[str, ...] | None:
+        """Record a call and consume the next injected failure: raise its error, or return its failing checks."""
+        self._cluster.asked.append((self._url, method))
+        failures = self._cluster.failing.get(self._url)
+        failure = failures.pop(0) if failures else None
+        if isinstance(failure, KubernetesError):
+            raise failure
+        return failure
+
+    def _require_ready(self, method: str) -> None:
+        if self._record_call(method) is not None:
+            raise ApiUnreachable(f"{method}: not ready", subject=self._url)

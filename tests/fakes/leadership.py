@@ -1,4 +1,4 @@
-"""Leadership as a test says, for code that only asks who leads."""
+"""A fixed leadership state, for code that reads the state but takes no part in the election."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from etcd_dr.ports.operator import LeadershipMode, LeadershipStatus, Term
 
 @dataclass
 class FakeLeadership:
-    """Implements ports.operator.Leadership. All work is done in `term`; None: none is let through."""
+    """Implements ports.operator.Leadership. All work runs in `term`. If `term` is None, no work is allowed."""
 
     mode: LeadershipMode = LeadershipMode.SOLE
     unavailable_reason: str = ""

@@ -1,11 +1,12 @@
-"""Leases in memory, shared by the processes of a test, each behind a connection of its own that can be cut.
+"""In-memory Kubernetes Leases. Each simulated replica has its own connection, which can fail independently.
 
-api = FakeLeaseApi()
-mine, theirs = api.connection(), api.connection()
-mine.is_cut = True                    # every call of mine: ApiUnreachable, and nothing happens
-mine.loses_answers = 1                # the next write is carried out and its answer lost
-mine.refusal = ApiDenied("forbidden") # every call of mine
-mine.on_call = lambda: clock.advance(4)   # what a hanging server costs
+Example:
+
+    leases = FakeLeaseApi().connection()
+    leases.is_unreachable = True               # every call raises ApiUnreachable and has no effect
+    leases.responses_to_drop = 1               # the next write is applied, but its response is lost
+    leases.error = ApiDenied("forbidden")      # every call raises this error
+    leases.on_call = lambda: clock.advance(4)  # every call takes 4 seconds
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from etcd_dr.errors import ApiDenied, ApiUnreachable, KubernetesError, ResourceC
 
 
 class FakeLeaseApi:
-    """What is stored; `writes` counts what was carried out."""
+    """Stores the leases. `writes` counts the successful writes."""
 
     def __init__(self) -> None:
         self.records: dict[str, LeaseRecord] = {}
@@ -39,8 +40,8 @@ class FakeLeaseApi:
                     next_step="Get the latest version of the object and retry the change.",
                 )
             self.writes += 1
-            self.records[record.cluster] = after = replace(record, version=str(self.writes))
-            return after
+            self.records[record.cluster] = updated = replace(record, version=str(self.writes))
+            return updated
 
 
 class FakeLeases:

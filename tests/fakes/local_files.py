@@ -1,6 +1,6 @@
-"""Scratch space that fills up on request, and remembers what was left behind.
+"""Scratch space that can simulate a full disk and report leftover files.
 
-The bytes lie in real files below a directory of the test, because the database reader wants a path.
+The data is stored in real files in the test's directory, because the database reader requires a path.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ class FakeScratchFile:
         self._size_bytes = 0
 
     def append(self, data: bytes | bytearray | memoryview) -> None:
-        """Append; where there is no room for all, a part is there all the same, as with a real disk."""
-        room = len(data) if self._capacity_bytes is None else max(self._capacity_bytes - self._size_bytes, 0)
+        """Append the data. Like a real disk, write the part that fits before raising an error."""
+        free_bytes = len(data) if self._capacity_bytes is None else max(self._capacity_bytes - self._size_bytes, 0)
         self._file.seek(0, 2)
-        self._size_bytes += self._file.write(data[:room])
-        if room < len(data):
+        self._size_bytes += self._file.write(data[:free_bytes])
+        if free_bytes < len(data):
             raise LocalStorageFull("not enough disk space", subject=str(self.path.parent), next_step="Free disk space.")
 
     def clear(self) -> None:
@@ -43,7 +43,7 @@ class FakeScratchFile:
 
 
 class FakeScratch:
-    """Implements ports.files.ScratchSpace. `capacity_bytes` is met while writing, not by the first look."""
+    """Implements ports.files.ScratchSpace. `capacity_bytes` is enforced during writes, not by `create`."""
 
     def __init__(self, directory: Path, *, capacity_bytes: int | None = None) -> None:
         self.capacity_bytes = capacity_bytes

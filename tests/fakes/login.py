@@ -1,4 +1,4 @@
-"""A login whose hashes can be read: they are as long as etcd's, and cost nothing."""
+"""An etcd login with readable password hashes, which avoids the cost of bcrypt."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from etcd_dr.domain.nodes.environment import LoginIdentity
 
 
 def fake_hash(password: str) -> bytes:
-    """Return what stands for the hash of a password: 60 bytes."""
+    """Return a fake hash with the length of a bcrypt hash (60 bytes)."""
     return b"$2a$04$" + password.encode().ljust(53, b".")
 
 

@@ -1,4 +1,4 @@
-"""Ports of this machine that belong to a test: one that refuses, and those that do what the test says."""
+"""Building blocks for TCP, HTTP and TLS test servers on loopback."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ Serve = Callable[[socket.socket], object]
 
 @contextmanager
 def closed_port() -> Iterator[int]:
-    """Lend a port that refuses connections, and that nobody else can take meanwhile."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
-        yield held.getsockname()[1]
+    """Yield a port that refuses connections. The port stays bound, so that no other process can use it."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield reserved.getsockname()[1]
 
 
 @contextmanager
 def listening(serve: Serve, *, tls: ssl.SSLContext | None = None) -> Iterator[int]:
-    """Lend a port that hands each connection to `serve`, in a thread of its own, and closes it then."""
+    """Yield a listening port. Each connection is passed to `serve` in a new thread, and then closed."""
 
     def serve_one(plain: socket.socket) -> None:
         with suppress(OSError), tls.wrap_socket(plain, server_side=True) if tls else plain as connection:
             serve(connection)
-            connection.shutdown(socket.SHUT_WR)  # close alone says nothing while another thread reads
+            connection.shutdown(socket.SHUT_WR)  # close() sends no FIN while another thread is reading
 
     def accept_all() -> None:
         with suppress(OSError):
@@ -41,11 +41,11 @@ def listening(serve: Serve, *, tls: ssl.SSLContext | None = None) -> Iterator[in
         try:
             yield listener.getsockname()[1]
         finally:
-            listener.shutdown(socket.SHUT_RDWR)  # wakes accept, which close alone does not
+            listener.shutdown(socket.SHUT_RDWR)  # unlike close(), this interrupts accept()
 
 
 class Http(BaseHTTPRequestHandler):
-    """Serves a connection: `answer` is called with this for each request, once its `body` is read."""
+    """Serves one HTTP connection. For each request, it reads `body` and then calls the handler with itself."""
 
     protocol_version = "HTTP/1.1"
 
@@ -57,7 +57,7 @@ class Http(BaseHTTPRequestHandler):
         self.body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         self._answer(self)
 
-    do_POST = do_PUT = do_PATCH = do_DELETE = do_GET  # noqa: N815 - as http.server looks for them
+    do_POST = do_PUT = do_PATCH = do_DELETE = do_GET  # noqa: N815 - The names are defined by http.server.
 
     def reply(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
         self.send_response(status)
@@ -67,11 +67,11 @@ class Http(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Say nothing."""
+        """Suppress the request log."""
 
 
 def server_tls(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = ssl.CERT_NONE) -> ssl.SSLContext:
-    """Return how a server speaks TLS: with this certificate, and one of these protocols by ALPN."""
+    """Return a server context that presents the certificate and offers `protocols` through ALPN."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
     context.load_cert_chain(files.certificate, files.key)
     context.verify_mode = verify_mode
@@ -80,7 +80,7 @@ def server_tls(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = s
 
 
 def client_tls(files: TlsFiles, *protocols: str) -> ssl.SSLContext:
-    """Return how a client speaks TLS that shows this certificate, and trusts its authority alone."""
+    """Return a client context that presents the certificate and trusts only its CA."""
     context = ssl.create_default_context(cafile=files.ca)
     context.load_cert_chain(files.certificate, files.key)
     context.set_alpn_protocols(protocols)

@@ -1,13 +1,12 @@
-"""Build the files of etcd's write-ahead log: what the reader of data directories is tried on.
+"""Builds etcd write-ahead log (WAL) files, to test the data directory reader.
 
-- The layout is etcd's (wal/encoder.go, record.proto, raft.proto, raft_internal.proto, rpc.proto), written down here once more:
-  nothing is taken from the reader.
-- A log is a list of requests, and knows nothing of what came of them: `MemberLogFile` gives each the next index.
+The format follows etcd's source (wal/encoder.go, record.proto, raft.proto, raft_internal.proto, rpc.proto), and shares
+no code with the reader. A WAL contains requests but not their results. Each request gets the next raft index:
 
     log = MemberLogFile()
     log.add(put(b"/a", b"1"))
     log.add(update(b"/a", b"2", revision=2))
-    (directory / log.name).write_bytes(log.sealed())
+    (directory / log.name).write_bytes(log.committed_bytes())
 """
 
 from __future__ import annotations
@@ -19,13 +18,15 @@ import crc32c
 from fakes.etcd_history import varint
 
 Request = tuple[int, bytes]
-"""The field of an InternalRaftRequest, and what is in it."""
+"""A field number of InternalRaftRequest, and the encoded content of that field."""
 
-VERSION, MOD = 0, 2
+# Values of Compare.CompareTarget in rpc.proto.
+VERSION = 0
+MOD = 2
 
 
 def number(field: int, value: int) -> bytes:
-    """Return an integer field, as gogoproto writes it where it may not be left out."""
+    """Encode an integer field even if it is zero, as gogoproto does for non-nullable fields."""
     return varint(field << 3) + varint(value)
 
 
@@ -34,7 +35,7 @@ def text(field: int, value: bytes) -> bytes:
 
 
 def framed(record: bytes) -> bytes:
-    """Return a record as etcd's encoder writes it: its length with the padding in the top byte, itself, the padding."""
+    """Return a WAL frame: the length (with the padding size in its top byte), the record and the padding."""
     padding = -len(record) % 8
     return struct.pack("<Q", len(record) | ((0x80 | padding) << 56 if padding else 0)) + record + bytes(padding)
 
@@ -52,25 +53,25 @@ def revoke(lease: int) -> Request:
 
 
 def alarm(*, is_raised: bool) -> Request:
-    """Return what says that a member has no space left, or has some again."""
+    """Return a request that raises or clears the NOSPACE alarm."""
     return 10, number(1, 1 if is_raised else 2) + number(2, 7) + number(3, 1)
 
 
 def txn(conditions: list[bytes], then: list[Request], otherwise: list[Request] = []) -> Request:  # noqa: B006
-    """Return a transaction; an operation in it has the number of its request less two (RequestOp)."""
+    """Return a transaction. An operation's field number in RequestOp is 2 less than in InternalRaftRequest."""
     branches = ((2, then), (3, otherwise))
-    operations = (text(field, text(kind - 2, each)) for field, branch in branches for kind, each in branch)
-    return 6, b"".join(text(1, each) for each in conditions) + b"".join(operations)
+    operations = (text(field, text(kind - 2, content)) for field, branch in branches for kind, content in branch)
+    return 6, b"".join(text(1, comparison) for comparison in conditions) + b"".join(operations)
 
 
-def condition(key: bytes, wanted: int, *, target: int = MOD) -> bytes:
-    """Return the condition that a key's number is this one: its version, or the revision that wrote it."""
-    # What proto3 leaves out is 0: EQUAL.
-    return (number(2, target) if target else b"") + text(3, key) + number({VERSION: 4, MOD: 6}[target], wanted)
+def condition(key: bytes, expected: int, *, target: int = MOD) -> bytes:
+    """Return a comparison that holds if the key's mod revision (or its version) equals `expected`."""
+    # The operator is omitted, because EQUAL is the proto3 default of 0.
+    return (number(2, target) if target else b"") + text(3, key) + number({VERSION: 4, MOD: 6}[target], expected)
 
 
 def update(key: bytes, value: bytes, *, revision: int) -> Request:
-    """Return how the API server writes a key that it has seen at a revision; 0: it creates one."""
+    """Return the transaction with which kube-apiserver updates a key read at `revision`. Revision 0 creates the key."""
     return txn([condition(key, revision)], [put(key, value)])
 
 
@@ -79,7 +80,7 @@ def remove(key: bytes, *, revision: int) -> Request:
 
 
 class MemberLogFile:
-    """One file of a log. `first` is the index of its first entry, `checksum` what the file before it ended with."""
+    """One WAL file. `first` is the index of its first entry, and `checksum` is the final CRC of the previous file."""
 
     def __init__(self, *, first: int = 1, sequence: int = 0, checksum: int = 0) -> None:
         self.name = f"{sequence:016x}-{first if sequence else 0:016x}.wal"
@@ -92,7 +93,7 @@ class MemberLogFile:
             self.record(5, number(1, 0) + number(2, 0))
 
     def add(self, *requests: Request) -> int:
-        """Log requests, and return the index of the last one."""
+        """Append the requests, and return the index of the last entry."""
         for field, content in requests:
             self.entry(text(field, content) + text(100, number(1, 5)))
         return self.index
@@ -113,10 +114,11 @@ class MemberLogFile:
         return MemberLogFile(first=self.index + 1, sequence=sequence, checksum=self._checksum)
 
     def sealed(self, *, allocated: int = 4096) -> bytes:
-        """Return the file with everything committed, and zeros up to where etcd has allocated it; more may be added."""
-        size, checksum = len(self.data), self._checksum
+        """Return the file with a final commit record and preallocated zeros. This does not modify the log."""
+        size = len(self.data)
+        checksum = self._checksum
         self.commit()
-        whole = bytes(self.data) + bytes(allocated)
+        content = bytes(self.data) + bytes(allocated)
         del self.data[size:]
         self._checksum = checksum
-        return whole
+        return content

@@ -1,11 +1,10 @@
-"""The HTTP side of a FakeCluster's members, to be bent: clocks, pages, certificates, and visits that hang.
+"""The HTTP endpoints and certificates of a FakeCluster's members.
 
-Rules this fake keeps:
-- It answers as etcd does: /health is false without a leader or with an alarm, /readyz without quorum, and versions
-  before 3.4.29 and 3.5.11 have neither /livez nor /readyz (`http.404`).
-- A member that is stopped, hangs or refuses TLS fails every page with the code that the real probe would give; with a
-  TLS problem the certificate is shown all the same.
-- Nothing sleeps, but `hold` makes a URL hang until `release`: as a name lookup does, beyond every deadline.
+- As in etcd, /health fails without a leader or with an alarm, and /readyz fails without quorum. Versions before 3.4.29
+  and 3.5.11 have neither /livez nor /readyz (`http.404`).
+- If a member is stopped, hangs or rejects the TLS handshake, every request fails with the code that the real probe
+  reports. After a TLS error, the certificate is still returned.
+- Calls return immediately, unless `block` makes them hang past their deadline, as a DNS lookup can.
 """
 
 from __future__ import annotations
@@ -33,14 +32,14 @@ from etcd_dr.errors import EtcdError, Failure
 from fakes.clock import MORNING
 from fakes.etcd import FakeCluster, FakeMember
 
-_NO_PAGE = Failure("http.404", "the request returned HTTP 404")
+_NOT_FOUND = Failure("http.404", "the request returned HTTP 404")
 
 
 class FakeMemberProbe:
-    """Implements ports.etcd.MemberProbe over a FakeCluster; every field may be changed by a test.
+    """Implements ports.etcd.MemberProbe over a FakeCluster. Tests can change all public attributes.
 
-    `clock_offsets`, `flags` and `metrics` are by member name, `certificates` by URL; what a URL shows without an entry holds
-    for a year from `now`. `names` are hosts with their addresses. `calls` tells what was asked.
+    `clock_offsets`, `flags` and `metrics` are keyed by member name, and `certificates` by URL. The default certificate
+    is valid for a year from `now`. `calls` records the method and the URL of each request.
     """
 
     def __init__(self, cluster: FakeCluster, *, now: Callable[[], datetime] = lambda: MORNING) -> None:
@@ -58,16 +57,17 @@ class FakeMemberProbe:
         self.calls: list[tuple[str, str]] = []
 
     def hold(self, url: str) -> threading.Event:
-        """Let every question to this URL hang until the event that is returned is set."""
+        """Block all requests to the URL until the returned event is set."""
         return self._held.setdefault(url, threading.Event())
 
     def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
         self._called("visit", url)
-        failure, shown = self._failure(url, deadline), self._shown(url, CertificateRole.SERVER)
+        failure = self._failure(url, deadline)
+        certificate = self._shown(url, CertificateRole.SERVER)
         if failure is not None:
             failed: ProbeResult[Any] = ProbeResult.failed(failure)
-            return HttpProbe(shown if failure.code == "etcd.tls" else failed, *[failed] * 6)
-        return self._pages(self._cluster.reach(self._endpoint(url), deadline), shown)
+            return HttpProbe(certificate if failure.code == "etcd.tls" else failed, *[failed] * 6)
+        return self._pages(self._cluster.reach(self._endpoint(url), deadline), certificate)
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
         self._called("certificate", url)
@@ -84,7 +84,7 @@ class FakeMemberProbe:
     def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
         return self.own
 
-    def _pages(self, member: FakeMember, shown: ProbeResult[Certificate]) -> HttpProbe:
+    def _pages(self, member: FakeMember, certificate: ProbeResult[Certificate]) -> HttpProbe:
         has_leader = bool(self._cluster.leader_id(member))
         alarms = [alarm.kind for alarm in self._cluster.raised_alarms]
         reason = "" if has_leader else "RAFT NO LEADER"
@@ -93,27 +93,29 @@ class FakeMemberProbe:
         failed_checks = (*failed_checks, "non_learner") if member.is_listed_learner else failed_checks
         has_checks = _has_checks(member.version)
         return HttpProbe(
-            certificate=shown,
+            certificate=certificate,
             clock=ProbeResult(ClockReading(self.clock_offsets.get(member.name, 0.0), 0.5)),
             metrics=ProbeResult(self._metrics(member, has_leader)),
-            live=ProbeResult(HttpChecks(is_passed=True)) if has_checks else ProbeResult.failed(_NO_PAGE),
+            live=ProbeResult(HttpChecks(is_passed=True)) if has_checks else ProbeResult.failed(_NOT_FOUND),
             health=ProbeResult(HttpHealth(is_healthy=has_leader and not alarms, reason=reason)),
             ready=ProbeResult(HttpChecks(not failed_checks, failed_checks))
             if has_checks
-            else ProbeResult.failed(_NO_PAGE),
+            else ProbeResult.failed(_NOT_FOUND),
             command_line=ProbeResult(("/usr/bin/etcd", f"--name={member.name}", *self.flags.get(member.name, ()))),
         )
 
     def _metrics(self, member: FakeMember, has_leader: bool) -> MemberMetrics:
         base = self.metrics.get(member.name, MemberMetrics(process_started_at=1.0, db_quota_bytes=float(2 << 30)))
-        peers = {m.id: m.is_up and not m.is_partitioned for m in self._cluster.members if m is not member}
+        peers = {
+            peer.id: peer.is_up and not peer.is_partitioned for peer in self._cluster.members if peer is not member
+        }
         base = replace(base, version=member.version, has_leader=has_leader, is_learner=member.is_learner)
         return replace(base, active_peers=base.active_peers or peers)
 
     def _endpoint(self, url: str) -> str:
-        """Return the endpoint of the member on this URL's host, whatever port it names."""
+        """Return the endpoint of the member on the URL's host, ignoring the port."""
         host = urlsplit(url).hostname
-        return next((each for each in self._cluster.endpoints if urlsplit(each).hostname == host), url)
+        return next((endpoint for endpoint in self._cluster.endpoints if urlsplit(endpoint).hostname == host), url)
 
     def _failure(self, url: str, deadline: float) -> Failure | None:
         if not url.startswith(("http://", "https://")):
@@ -129,14 +131,14 @@ class FakeMemberProbe:
 
     def _issued(self, role: CertificateRole, source: str) -> Certificate:
         is_ca = role is CertificateRole.CA
-        begins = self._now() - timedelta(days=1)
+        not_before = self._now() - timedelta(days=1)
         return Certificate(
             role=role,
             subject="CN=etcd-ca" if is_ca else f"CN={source}",
             issuer="CN=etcd-ca",
             serial=source,
-            not_before=begins,
-            not_after=begins + timedelta(days=3650 if is_ca else 366),
+            not_before=not_before,
+            not_after=not_before + timedelta(days=3650 if is_ca else 366),
             source=source,
         )
 

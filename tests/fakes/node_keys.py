@@ -1,4 +1,4 @@
-"""Keys and authorities as control-plane nodes have them, in each form that they come in."""
+"""Keys and certificate authorities of control-plane nodes, in the PEM formats that nodes use."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 from cryptography.x509.oid import NameOID
 
-_BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
+_NOT_BEFORE = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 class NodeKey:
-    """A new key pair. `certificate` is around the public key, and signs nothing."""
+    """A new key pair. `certificate` contains the public key, and is not a CA certificate."""
 
     def __init__(self) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -44,25 +44,27 @@ class NodeKey:
         return self.certify(may_sign=False)
 
     def certify(self, *, may_sign: bool) -> bytes:
-        """Return a new certificate that this key signed for itself."""
+        """Return a new self-signed certificate."""
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kubernetes")])
-        made = x509.CertificateBuilder(
+        builder = x509.CertificateBuilder(
             issuer_name=name,
             subject_name=name,
             public_key=self._key.public_key(),
             serial_number=x509.random_serial_number(),
-            not_valid_before=_BEGIN,
-            not_valid_after=_BEGIN + timedelta(days=3650),
+            not_valid_before=_NOT_BEFORE,
+            not_valid_after=_NOT_BEFORE + timedelta(days=3650),
         )
         constraints = x509.BasicConstraints(ca=may_sign, path_length=None)
         return (
-            made.add_extension(constraints, critical=True).sign(self._key, hashes.SHA256()).public_bytes(Encoding.PEM)
+            builder.add_extension(constraints, critical=True)
+            .sign(self._key, hashes.SHA256())
+            .public_bytes(Encoding.PEM)
         )
 
 
 @dataclass(frozen=True)
 class NodeAuthority:
-    """An authority; `renewed` is another certificate of the same key."""
+    """A certificate authority. `renewed` is a new certificate for the same key."""
 
     key: NodeKey = field(default_factory=NodeKey)
 

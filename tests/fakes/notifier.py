@@ -1,5 +1,4 @@
-"""A receiver that keeps what it is told; `faults` are raised first, one for each message; `mistake` is what
-`check` finds."""
+"""A notifier that records the notifications that it delivers."""
 
 from __future__ import annotations
 
@@ -11,7 +10,10 @@ from etcd_dr.errors import EtcdDrError
 
 @dataclass(eq=False)
 class FakeNotifier:
-    """Implements ports.operator.Notifier."""
+    """Implements ports.operator.Notifier.
+
+    Each delivery raises the next error in `faults`, until the list is empty. `check` raises `check_error` if it is set.
+    """
 
     name: str = "oncall"
     delivered: list[Notification] = field(default_factory=list)

@@ -162,7 +162,7 @@ class PodApi(ExitStack):
         stream.send(b"", ABNF.OPCODE_CLOSE)
 
     def _forward_input(self, stream: ServerStream, process: subprocess.Popen[bytes]) -> None:
-        with suppress(OSError, ValueError):  # the command or the connection has ended
+        with suppress(OSError, ValueError):  # the command exited or the connection was closed
             while (frame := stream.receive())[0] != ABNF.OPCODE_CLOSE:
                 opcode, payload = frame
                 if opcode == ABNF.OPCODE_PING:

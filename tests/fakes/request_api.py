@@ -1,11 +1,11 @@
-"""The API of requests in memory. It keeps the port's contract, and is gone where a test says so.
+"""An in-memory Kubernetes API for the operator's request resources.
 
-api = FakeRequestApi(clock)
-api.create(RequestSpec(RequestKind.SNAPSHOT, "prod", "now"))   # as a user does
-api.failure = ApiUnreachable("gone")                            # every call, until it is None again
-api.forget_history()                                            # the next `watch` was too long ago
+    api = FakeRequestApi(clock)
+    api.create(RequestSpec(RequestKind.SNAPSHOT, "prod", "now"))
+    api.failure = ApiUnreachable("timed out")  # every call fails until this is reset to None
+    api.expire_history()                       # a watch from an earlier version raises HistoryExpired
 
-Watches, controllers and tests use it from threads of their own: what looks and then writes, or lists, holds one lock.
+Watches, controllers and tests call it from different threads, so a lock protects listings and conditional writes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class KubernetesEvent:
 
 @dataclass
 class FakeRequestApi:
-    """Implements ports.operator.RequestApi. `statuses` are the last ones written, by name."""
+    """Implements ports.operator.RequestApi. `statuses` has the last status written for each request name."""
 
     clock: Clock
     failure: EtcdDrError | None = None
@@ -64,11 +64,11 @@ class FakeRequestApi:
             )
 
     def replace_as_it_is(self, request: RequestResource) -> RequestResource:
-        """Let a request be what no schema would let in."""
+        """Store a request without validation, even if the CRD schema would reject it."""
         return self._keep(request)
 
     def now(self, request: RequestResource) -> RequestResource:
-        """Return the request as it is, without a call that may fail."""
+        """Return the stored version of a request, ignoring any injected failure."""
         return self._kept[request.kind, request.name]
 
     def forget_history(self) -> None:
@@ -77,7 +77,10 @@ class FakeRequestApi:
     def list(self, kind: RequestKind) -> RequestList:
         self._answer()
         with self._mutex:
-            return RequestList(tuple(each for (of, _), each in self._kept.items() if of is kind), str(self._version))
+            return RequestList(
+                tuple(request for (request_kind, _), request in self._kept.items() if request_kind is kind),
+                str(self._version),
+            )
 
     def get(self, request: RequestResource) -> RequestResource:
         self._answer()
@@ -111,8 +114,8 @@ class FakeRequestApi:
         with self._mutex:
             if self._find(request).uid != request.uid:
                 raise ResourceConflict("the UID in the precondition does not match the object", subject=request.name)
-            gone = self._kept.pop((request.kind, request.name))
-            self._tell(gone, is_deleted=True)
+            deleted = self._kept.pop((request.kind, request.name))
+            self._tell(deleted, is_deleted=True)
 
     def create_event(
         self, request: RequestResource, *, severity: Literal["Normal", "Warning"], reason: str, message: str
@@ -125,8 +128,8 @@ class FakeRequestApi:
         name = f"{cluster}-{snapshot_id.lower()}"
         with self._mutex:
             before = self._kept.get((RequestKind.SNAPSHOT, name))
-            made = before or replace(self._new(RequestKind.SNAPSHOT, name, cluster), is_record=True)
-            after = replace(made, phase=status.phase, finished_at=status.finished_at, result=status.result)
+            record = before or replace(self._new(RequestKind.SNAPSHOT, name, cluster), is_record=True)
+            after = replace(record, phase=status.phase, finished_at=status.finished_at, result=status.result)
             if before != after:
                 self.statuses[name] = status
                 self._keep(after)
@@ -138,21 +141,21 @@ class FakeRequestApi:
 
     def _keep(self, request: RequestResource) -> RequestResource:
         with self._mutex:
-            kept = self._tell(request)
-            self._kept[request.kind, request.name] = kept
-            return kept
+            stored = self._tell(request)
+            self._kept[request.kind, request.name] = stored
+            return stored
 
     def _tell(self, request: RequestResource, *, is_deleted: bool = False) -> RequestResource:
         self._version = next(self._versions)
-        told = replace(request, version=str(self._version))
-        self._history.append((request.kind, RequestChange(told.version, told, is_deleted=is_deleted)))
-        return told
+        versioned = replace(request, version=str(self._version))
+        self._history.append((request.kind, RequestChange(versioned.version, versioned, is_deleted=is_deleted)))
+        return versioned
 
     def _find(self, request: RequestResource) -> RequestResource:
-        found = self._kept.get((request.kind, request.name))
-        if found is None:
+        stored = self._kept.get((request.kind, request.name))
+        if stored is None:
             raise ResourceMissing("not found", subject=request.name)
-        return found
+        return stored
 
     def _same_version(self, request: RequestResource) -> None:
         if self._find(request).version != request.version:
@@ -161,8 +164,8 @@ class FakeRequestApi:
     def _changes(self, kind: RequestKind, since: int) -> Iterator[RequestChange]:
         if since < self._floor:
             raise HistoryExpired("too old resource version", subject=kind.value)
-        for of, change in tuple(self._history):
-            if of is kind and int(change.version) > since:
+        for request_kind, change in tuple(self._history):
+            if request_kind is kind and int(change.version) > since:
                 self._answer()
                 yield change
 

@@ -1,6 +1,6 @@
-"""A restorer that makes no database: it notes what was ordered, and fails when it is told to.
+"""A restorer that records its requests and copies the snapshot instead of running etcdutl.
 
-A whole data directory is recognised by `member/snap/db`, which holds the source's bytes, and by `order.txt`.
+A restored data directory contains the copy in `member/snap/db`, and a summary of the request in `request.txt`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ DAMAGED = b"damaged"
 
 
 class FakeRestorer:
-    """Implements ports.programs.Restorer. `failures` are raised by the next calls, one each; None is success."""
+    """Implements ports.programs.Restorer. Each restore consumes one item of `failures`, where None means success."""
 
     def __init__(self, versions: Sequence[str] = ("3.5.30",)) -> None:
         self.versions = [version for version in map(EtcdVersion.parse, versions) if version]
@@ -47,10 +47,10 @@ class FakeRestorer:
             raise SnapshotDamaged("the database is unreadable", subject=str(request.source))
         self._make(request)
 
-    def _make(self, order: MemberRestoreRequest) -> None:
-        self.orders.append(order)
-        snap = order.data_dir / "member" / "snap"
+    def _make(self, request: MemberRestoreRequest) -> None:
+        self.orders.append(request)
+        snap = request.data_dir / "member" / "snap"
         snap.mkdir(parents=True)
-        order.data_dir.chmod(0o700)
-        shutil.copyfile(order.database or order.source, snap / "db")
-        (order.data_dir / "order.txt").write_text(f"{order.name} {order.token} {order.bump_revision}\n")
+        request.data_dir.chmod(0o700)
+        shutil.copyfile(request.database or request.source, snap / "db")
+        (request.data_dir / "request.txt").write_text(f"{request.name} {request.token} {request.bump_revision}\n")

@@ -1,4 +1,4 @@
-"""Values as an API server encrypts them for etcd, made with the same libraries' ciphers, and the file that has the keys."""
+"""Encrypts values as kube-apiserver does for encryption at rest, and builds the matching configuration."""
 
 from __future__ import annotations
 
@@ -12,13 +12,17 @@ from cryptography.hazmat.primitives.ciphers.modes import CBC
 from cryptography.hazmat.primitives.padding import PKCS7
 from nacl.secret import SecretBox
 
-KEY, VALUE = b"/registry/secrets/shop/a", b"k8s\0the secret"
+KEY = b"/registry/secrets/shop/a"
+VALUE = b"k8s\0the secret"
 
 
 def seal(
     provider: str, secret: bytes, *, name: str = "key1", value: bytes = VALUE, key: bytes = KEY, nonce: int = 7
 ) -> bytes:
-    """Return what etcd has; a nonce of colons (0) and line ends (10) is as good as any."""
+    """Return the encrypted value as etcd stores it.
+
+    The nonce repeats the byte `nonce`. Pass 0 for colons or 10 for newlines, which a parser could take for separators.
+    """
     fill = bytes([nonce]) if nonce else b":"
     if provider == "aescbc":
         padder = PKCS7(128).padder()
@@ -32,7 +36,10 @@ def seal(
 
 
 def encryption_config(*keys: tuple[str, str, bytes]) -> bytes:
-    """Return an EncryptionConfiguration with these keys: provider, name and secret each. Without any, nothing is encrypted."""
+    """Return an EncryptionConfiguration. Each key is a tuple of provider, name and secret.
+
+    Without keys, the configuration has only the `identity` provider, which does not encrypt.
+    """
     providers = [
         {provider: {"keys": [{"name": name, "secret": b64encode(secret).decode()}]}} for provider, name, secret in keys
     ]

@@ -1,7 +1,9 @@
-"""People who sign: a real key each, and what a store of theirs signs and believes.
+"""Named signers with real Ed25519 keys.
 
-alice, mallory = Person(tmp_path, "alice"), Person(tmp_path, "mallory")
-store.signatures = alice.signatures(trusting=[alice])      # signs as alice, and believes her alone
+Example:
+
+    alice = SigningUser(tmp_path, "alice")
+    store.signatures = alice.signatures(trusting=[alice])  # signs with Alice's key, and trusts only that key
 """
 
 from __future__ import annotations
@@ -31,18 +33,18 @@ class Person:
 
     @property
     def line(self) -> str:
-        """The public key as a configuration names it."""
+        """The public key in the format of `trust.signers`."""
         return f"{self.key} {self.name}"
 
     def signatures(self, *, trusting: Sequence[Person] = ()) -> Signatures:
-        """Return what a process of this person signs and believes; nobody named: it believes everybody."""
+        """Return `Signatures` that sign with this user's key. If `trusting` is empty, all records are trusted."""
         return signatures_of(self._directory, signing=self, trusting=trusting)
 
 
 def signatures_of(directory: Path, *, signing: Person | None = None, trusting: Sequence[Person] = ()) -> Signatures:
-    """Return what a configuration with these people makes; `directory` is any that exists."""
+    """Return the `Signatures` for a trust configuration. `directory` can be any existing directory."""
     trust = TrustSection(
-        signers=tuple(person.line for person in trusting), signing_key=signing.key_file if signing is not None else None
+        signers=tuple(signer.line for signer in trusting), signing_key=signing.key_file if signing is not None else None
     )
     section = StoreSection.model_validate({"name": "any", "directory": {"path": directory}})
     return open_store(section, fake_context(), trust).signatures

@@ -1,7 +1,4 @@
-"""Changes to be put behind a database, made of records as they would be stored.
-
-records.add(changes_of([(place, record), ...]))
-"""
+"""Builds batches of changes to append to a database."""
 
 from __future__ import annotations
 
@@ -13,10 +10,13 @@ from etcd_dr.domain.changes.payload import ChangeBatch
 
 
 def changes_of(records: Sequence[tuple[bytes, bytes]]) -> ChangeBatch:
-    """Return them as a cut payload names them, with other bytes between."""
+    """Return a batch from pairs of revision key and stored record.
+
+    As in a real change log payload, the records are separated by unrelated bytes.
+    """
     ends = np.cumsum([0, *(len(record) + 3 for _, record in records)], dtype=np.int64)
-    main = [int.from_bytes(place[:8]) for place, _ in records]
-    marked_sub = [int.from_bytes(place[9:17]) << 1 | (len(place) == 18) for place, _ in records]
+    main = [int.from_bytes(revision_key[:8]) for revision_key, _ in records]
+    marked_sub = [int.from_bytes(revision_key[9:17]) << 1 | (len(revision_key) == 18) for revision_key, _ in records]
     return ChangeBatch(
         b"".join(b"..." + record for _, record in records),
         ends[:-1] + 3,

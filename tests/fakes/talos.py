@@ -1,10 +1,10 @@
-"""Talos nodes in memory: bend their state, then ask the doctor or copy their databases.
+"""In-memory Talos nodes, for tests of diagnosis, snapshots and recovery.
 
-    fleet = FakeFleet(3)                                      # nodes without an opinion
-    fleet = FakeFleet.healthy(3)                              # three members that serve, as the contract suite has them
-    fleet["10.0.0.2:50000"].fail("EtcdStatus", MemberTimeout("silent"))
+    fleet = FakeFleet(3)          # three nodes without any state
+    fleet = FakeFleet.healthy(3)  # three nodes that run a healthy etcd cluster
+    fleet["10.0.0.2:50000"].fail("EtcdStatus", MemberTimeout("timed out"))
 
-It behaves as tests/contract/test_talos_node.py asks of it and of the real client alike.
+tests/contract/test_talos_node.py checks that these nodes behave like the real client.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOpt
 
 _DATABASE = b"a database of four kilobytes" * 150
 _PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
-_OF_ETCD = ("EtcdStatus", "EtcdMemberList", "EtcdAlarmList")
-_UPLOAD = "/var/lib/etcd.snapshot"
-_READERS = (TalosRole.READER, TalosRole.OPERATOR, TalosRole.ADMIN)
+_ETCD_CALLS = ("EtcdStatus", "EtcdMemberList", "EtcdAlarmList")
+_UPLOAD_PATH = "/var/lib/etcd.snapshot"
+_READ_ROLES = (TalosRole.READER, TalosRole.OPERATOR, TalosRole.ADMIN)
 
 
 def _status(member_id: int, *, leader_id: int) -> MemberStatus:
@@ -69,12 +69,12 @@ def _status(member_id: int, *, leader_id: int) -> MemberStatus:
     )
 
 
-def _wrong_digest(snapshot: bytes) -> str:
+def _digest_error(snapshot: bytes) -> str:
     return "" if hashlib.sha256(snapshot[:-32]).digest() == snapshot[-32:] else "expected sha256 [...], got [...]"
 
 
 class FakeStream:
-    """Implements ports.etcd.SnapshotStream over bytes at hand."""
+    """Implements ports.etcd.SnapshotStream over bytes in memory."""
 
     def __init__(self, body: bytes) -> None:
         self._body = body
@@ -89,10 +89,10 @@ class FakeStream:
         self.cancel()
 
     def __iter__(self) -> Iterator[SnapshotChunk]:
-        for at in range(0, len(self._body), 1024):
+        for offset in range(0, len(self._body), 1024):
             if self._is_cancelled:
                 raise Cancelled("the stream was canceled")
-            yield SnapshotChunk(self._body[at : at + 1024], None)
+            yield SnapshotChunk(self._body[offset : offset + 1024], None)
 
     def cancel(self) -> None:
         self._is_cancelled = True
@@ -100,7 +100,10 @@ class FakeStream:
 
 @dataclass
 class FakeNode:
-    """Implements ports.control_plane.TalosAdmin. `files` are read by path; `bodies` of a path are given one after the other."""
+    """Implements ports.control_plane.TalosAdmin.
+
+    `files` maps a path to the contents that successive reads return. The last content is repeated.
+    """
 
     address: str
     members: tuple[Member, ...] = ()
@@ -112,7 +115,7 @@ class FakeNode:
     files: dict[str, list[bytes]] = field(default_factory=dict)
     failures: dict[str, EtcdError] = field(default_factory=dict)
     cut_off: set[str] = field(default_factory=set)
-    """Calls whose next one is done and then answered as an election does: timed out."""
+    """RPCs whose next call takes effect but times out, as during a leader election."""
     asked: list[str] = field(default_factory=list)
     is_closed: bool = False
     is_off: bool = False
@@ -123,27 +126,27 @@ class FakeNode:
     data_partition: str = "EPHEMERAL"
     restore_fails_with: str = ""
     reboots_before_restoring: int = 0
-    """So many times it takes a bootstrap, reboots, and has forgotten it."""
+    """The number of bootstrap requests that the node accepts and then loses in a reboot."""
 
     def publish(self, kind: ResourceKind, name: str, spec: object) -> None:
         self.published[kind.type, name] = TalosResource(kind, name, spec)
 
     def fail(self, call: str, error: EtcdError) -> None:
-        """Let every later call of that name fail."""
+        """Make all later calls of this RPC fail."""
         self.failures[call] = error
 
     def stop_etcd(self, state: str, message: str) -> None:
-        """Let the service etcd be in this state, and its calls hang as they do then."""
+        """Set the state of the etcd service, and make the etcd RPCs time out."""
         event = ServiceEvent(state, message, datetime(2026, 8, 20, 11, tzinfo=UTC))
         self.reports = (ServiceReport("etcd", state, None, events=(event,)), *self.reports[1:])
-        for call in _OF_ETCD:
+        for call in _ETCD_CALLS:
             self.fail(call, MemberTimeout(f"{call} request timed out"))
 
     def serve(self) -> None:
-        """Let etcd be healthy, with data."""
+        """Make etcd healthy, with a populated data directory."""
         self.reports = (ServiceReport("etcd", "Running", True), *self.reports[1:])
         self.directories[DATA_DIRECTORY] = (FileEntry("member", 0, is_directory=True),)
-        self.failures = {call: error for call, error in self.failures.items() if call not in _OF_ETCD}
+        self.failures = {call: error for call, error in self.failures.items() if call not in _ETCD_CALLS}
 
     def lose_data(self) -> None:
         self.directories = {DATA_DIRECTORY: ()}
@@ -151,7 +154,7 @@ class FakeNode:
         self.boot()
 
     def boot(self) -> None:
-        """Come up with another boot id; without data etcd waits for a cluster."""
+        """Boot with a new boot ID. If the node has no data, etcd waits to join a cluster."""
         self.files[BOOT_ID_FILE] = [b"%08x\n" % (int(self.files[BOOT_ID_FILE][0], 16) + 1)]
         if self.directories.get(DATA_DIRECTORY):
             self.serve()
@@ -170,7 +173,7 @@ class FakeNode:
         if call in self.failures:
             raise self.failures[call]
         name = call.partition(" ")[0]
-        allowed = (TalosRole.ADMIN,) if is_sensitive else ROLES_BY_CALL.get(name, _READERS)
+        allowed = (TalosRole.ADMIN,) if is_sensitive else ROLES_BY_CALL.get(name, _READ_ROLES)
         if not set(allowed) & set(self.roles):
             needed = str(missing_role(name, self.roles, is_sensitive=is_sensitive))
             raise AccessDenied(
@@ -207,13 +210,14 @@ class FakeNode:
         self._may_be_cut_off("EtcdAlarmList")
         return self.alarms
 
-    def resource(self, kind: ResourceKind, id: str, *, deadline: float) -> TalosResource | None:  # noqa: A002 - Talos' word
+    # Talos API name
+    def resource(self, kind: ResourceKind, id: str, *, deadline: float) -> TalosResource | None:  # noqa: A002
         self._ask(f"Get {kind.type}", is_sensitive=kind == MACHINE_CONFIG)
         return self.published.get((kind.type, id))
 
     def resources(self, kind: ResourceKind, *, deadline: float) -> tuple[TalosResource, ...]:
         self._ask(f"List {kind.type}")
-        return tuple(found for (type_name, _), found in self.published.items() if type_name == kind.type)
+        return tuple(resource for (type_name, _), resource in self.published.items() if type_name == kind.type)
 
     def list_directory(self, path: str, *, deadline: float) -> tuple[FileEntry, ...] | None:
         self._ask(f"List {path}")
@@ -255,7 +259,7 @@ class FakeNode:
 
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
         self._ask("EtcdRecover")
-        self.files[_UPLOAD] = [b"".join(chunks)]
+        self.files[_UPLOAD_PATH] = [b"".join(chunks)]
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
         self._ask("Bootstrap")
@@ -267,11 +271,11 @@ class FakeNode:
         if self.reboots_before_restoring:
             self.reboots_before_restoring -= 1
             self.boot()
-        elif recover and _UPLOAD not in self.files:
-            self.stop_etcd("Failed", f"error verifying snapshot: stat {_UPLOAD}: no such file or directory")
+        elif recover and _UPLOAD_PATH not in self.files:
+            self.stop_etcd("Failed", f"error verifying snapshot: stat {_UPLOAD_PATH}: no such file or directory")
         else:
             self.serve()
-            if recover and (failure := self.restore_fails_with or _wrong_digest(self.files[_UPLOAD][0])):
+            if recover and (failure := self.restore_fails_with or _digest_error(self.files[_UPLOAD_PATH][0])):
                 self.stop_etcd("Failed", f"error recovering from the snapshot: {failure}")
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
@@ -315,14 +319,14 @@ class FakeNode:
 
 
 class FakeFleet:
-    """Implements ports.control_plane.TalosFleet; `fleet[address]` is the node, which outlives its connections."""
+    """Implements ports.control_plane.TalosFleet. `fleet[address]` returns a node, which outlives its connections."""
 
     def __init__(self, count: int) -> None:
         self._nodes = {f"10.0.0.{i}:50000": FakeNode(f"10.0.0.{i}:50000") for i in range(1, count + 1)}
 
     @classmethod
     def healthy(cls, count: int) -> FakeFleet:
-        """Return nodes with one member each: the first one leads, and all have the same database."""
+        """Return nodes with one etcd member each. The first member is the leader, and all have the same database."""
         fleet = cls(count)
         hosts = [address.partition(":")[0] for address in fleet.nodes()]
         members = tuple(
@@ -356,14 +360,14 @@ class FakeFleet:
         return tuple(self._nodes)
 
     def open(self, address: str) -> FakeNode:
-        """Return the node at an address, or behind its member's URL."""
+        """Return the node for a Talos API address or a member URL."""
         host = urlsplit(address if "://" in address else f"//{address}").hostname
         return self._nodes[f"{host}:50000"]
 
-    def lose_quorum(self, *off: str) -> None:
-        """Switch these nodes off; the others know no leader, and wait for whatever comes through quorum."""
+    def lose_quorum(self, *powered_off: str) -> None:
+        """Power off the specified nodes. The other nodes have no leader, and RPCs that require quorum time out."""
         for address, node in self._nodes.items():
-            node.is_off = address in off
+            node.is_off = address in powered_off
             node.status = replace(node.status, leader_id=0) if node.status is not None else None
             for call in ("EtcdMemberList", "EtcdAlarmList"):
                 node.fail(call, MemberTimeout(f"{call} request timed out"))
@@ -371,7 +375,7 @@ class FakeFleet:
 
 @dataclass(frozen=True)
 class FakeTalosConnector:
-    """Implements ports.etcd.EtcdConnector as the real one does, over nodes in memory."""
+    """Implements ports.etcd.EtcdConnector with the real `TalosMember` adapter over fake nodes."""
 
     fleet: FakeFleet
 
@@ -385,7 +389,7 @@ class FakeTalosConnector:
 
 @dataclass(frozen=True)
 class FakePorts:
-    """Implements ports.control_plane.PortProbe: every port listens, or none."""
+    """Implements ports.control_plane.PortProbe. Either all ports are open or all are closed."""
 
     listen: bool
 
@@ -397,13 +401,13 @@ class FakePorts:
 
 
 class FakeTalosProbe(TalosMemberProbe):
-    """The real one, without a talosconfig."""
+    """The real probe, except that it does not read a talosconfig."""
 
     def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
         return NOT_PROBED
 
 
 def observer_of(fleet: FakeFleet, *, clock: Clock) -> ClusterObserver:
-    """Return what makes health rounds of these nodes."""
+    """Return a `ClusterObserver` for the nodes."""
     probe = FakeTalosProbe(cast("TalosNodes", fleet))
     return ClusterObserver(FakeTalosConnector(fleet), probe, clock=clock, options=ObserveOptions(deadline_seconds=60.0))

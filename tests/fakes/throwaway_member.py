@@ -1,7 +1,10 @@
-"""A throw-away member that is no process: it answers from the file that the fake restorer copied.
+"""A fake temporary member for drills. It serves the database file that FakeRestorer copied, without running etcd.
 
-What it says is true unless a test bends it: `hash_flaw`, `missing_keys`, `changed_keys`, `dies` (etcd does not run on
-the data), `refuses_hash_at_revision` (an etcd before 3.5.10 that was compacted at that very revision).
+These attributes inject faults:
+
+- `hash_flaw`, `missing_keys` and `changed_keys` make the responses differ from the file.
+- `crashes_on_start` simulates an etcd that cannot start with the data.
+- `rejects_hash_at_revision` simulates an etcd before 3.5.10 that was compacted at exactly the requested revision.
 """
 
 from __future__ import annotations
@@ -27,7 +30,8 @@ class FakeMemberHost:
     peer_url = "https://127.0.0.1:2380"
 
     def __init__(self, version: str = "3.5.30") -> None:
-        self.versions = [found for found in [EtcdVersion.parse(version)] if found]
+        parsed = EtcdVersion.parse(version)
+        self.versions = [parsed] if parsed else []
         self.hash_flaw = 0
         self.missing_keys: set[bytes] = set()
         self.changed_keys: set[bytes] = set()
@@ -39,7 +43,7 @@ class FakeMemberHost:
     def version_for(self, server: EtcdVersion | None) -> EtcdVersion:
         chosen = choose_version(self.versions, server)
         if chosen is None:
-            raise ToolMissing("no etcd of that minor was found", subject="etcd", next_step="Get one.")
+            raise ToolMissing("cannot find etcd for this minor version", subject="etcd", next_step="Install etcd.")
         return chosen
 
     @contextmanager
@@ -48,24 +52,25 @@ class FakeMemberHost:
     ) -> Iterator[RunningMember]:
         if self.dies:
             raise MemberUnreachable(
-                f"member {name} ended with status 2 before it was ready", context={"log": "panic: freepages"}
+                f"member {name} exited with status 2 before it was ready", context={"log": "panic: freepages"}
             )
         self.running.append(data_dir)
-        lent = self._member(data_dir / "member" / "snap" / "db", self.version_for(server))
+        running = self._member(data_dir / "member" / "snap" / "db", self.version_for(server))
         try:
-            yield lent
+            yield running
         finally:
-            lent.member.close()
-            lent.admin.close()
+            running.member.close()
+            running.admin.close()
             self.running.remove(data_dir)
 
     def _member(self, database: Path, version: EtcdVersion) -> RunningMember:
         status = boltdb.examine(database).status
         assert status is not None
         member = named_member("drill")
-        member.revision, member.compact_revision = status.current_revision, status.compact_revision
+        member.revision = status.current_revision
+        member.compact_revision = status.compact_revision
         member.hash_flaw = self.hash_flaw
-        cluster = FakeCluster(member, hash_of=lambda r, c: self._hash(database, r, c))
+        cluster = FakeCluster(member, hash_of=lambda revision, compacted: self._hash(database, revision, compacted))
         admins = FakeAdminConnector(cluster)
         cluster.history.records = [
             record._replace(stored=b"\n\x01x") if record.key in self.changed_keys else record

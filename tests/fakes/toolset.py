@@ -1,4 +1,4 @@
-"""What workflows work with, made of the parts that a test gives."""
+"""A toolset for workflows that contains only the dependencies that a test provides."""
 
 from __future__ import annotations
 
@@ -20,30 +20,30 @@ from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from fakes.context import fake_context
 
-_NOT_GIVEN: Any = None
+_UNSET: Any = None
 _LAYOUT = ClusterLayout(prefix="backups", cluster="prod")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class GivenToolset:
-    """Dependencies for any workflow. A part that was not given is None, and fails the workflow that uses it."""
+    """Dependencies for any workflow. An omitted dependency is None, so a workflow that uses it fails."""
 
     context: Context = field(default_factory=fake_context)
-    pause: Pause = _NOT_GIVEN
-    store: ObjectStore = _NOT_GIVEN
+    pause: Pause = _UNSET
+    store: ObjectStore = _UNSET
     layout: ClusterLayout = _LAYOUT
-    encoder: Encoder = _NOT_GIVEN
-    decoder: Decoder = _NOT_GIVEN
-    connector: EtcdConnector = _NOT_GIVEN
+    encoder: Encoder = _UNSET
+    decoder: Decoder = _UNSET
+    connector: EtcdConnector = _UNSET
     etcd: EtcdConnector | None = None
-    fleet: TalosFleet = _NOT_GIVEN
+    fleet: TalosFleet = _UNSET
     guard: MemberGuard = field(default_factory=MemberGuard)
     limits: SnapshotLimits = field(default_factory=SnapshotLimits)
-    scratch: ScratchSpace = _NOT_GIVEN
-    directories: ScratchDirectories = _NOT_GIVEN
-    files: FileSink = _NOT_GIVEN
-    restorer: Restorer = _NOT_GIVEN
-    host: MemberHost = _NOT_GIVEN
+    scratch: ScratchSpace = _UNSET
+    directories: ScratchDirectories = _UNSET
+    files: FileSink = _UNSET
+    restorer: Restorer = _UNSET
+    host: MemberHost = _UNSET
     companions: CompanionRequest | None = None
     key_files: KeyFiles | None = None
     login: EtcdLogin | None = None

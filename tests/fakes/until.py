@@ -1,4 +1,4 @@
-"""Waiting for what a thread or a program brings about."""
+"""Polls for a state that another thread or process produces."""
 
 from __future__ import annotations
 
@@ -8,17 +8,20 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
+# Long enough for a leader election on a busy machine. Only a failing test waits this long.
+_TIMEOUT_SECONDS = 90
 
-def settled(look: Callable[[], T], is_so: Callable[[T], object], *, every: float = 0.1) -> T:
-    """Return the first look that is so, or the last one in time: elections pass, and a busy machine is slow."""
-    end = time.monotonic() + 90
-    while not is_so(seen := look()) and time.monotonic() < end:
+
+def settled(read: Callable[[], T], predicate: Callable[[T], object], *, every: float = 0.1) -> T:
+    """Call `read` until its result satisfies `predicate` or the timeout expires, and return the last result."""
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
+    while not predicate(value := read()) and time.monotonic() < deadline:
         time.sleep(every)
-    return seen
+    return value
 
 
-def until(look: Callable[[], T], is_so: Callable[[T], object] = bool, *, every: float = 0.01) -> T:
-    """Return the first look that is so; only a test that fails waits for the whole time."""
-    seen = settled(look, is_so, every=every)
-    assert is_so(seen), f"it stays as it is: {seen!r}"
-    return seen
+def until(look: Callable[[], T], predicate: Callable[[T], object] = bool, *, every: float = 0.01) -> T:
+    """Return the first result of `read` that satisfies `predicate`. Fail the test if the timeout expires."""
+    value = settled(look, predicate, every=every)
+    assert predicate(value), f"timed out waiting for the condition; last value: {value!r}"
+    return value

@@ -1,4 +1,4 @@
-"""Histories and shapes that tests of the database reader share."""
+"""Key histories and B+ tree shapes that the tests of the database reader share."""
 
 from __future__ import annotations
 
@@ -15,29 +15,33 @@ SHAPES = {
     "large-pages": Shape(page_size=65536),
     "no-inline": Shape(inline=False),
     "synced-freelist": Shape(leaf_records=5, synced_freelist=True, free_pages=30),
-    "uneven": Shape(leaf_records=3, branch_children=4, uneven=True),
-    "late leaf": Shape(leaf_records=3, branch_children=4, late_leaf=True),
+    "shallow-first-leaf": Shape(leaf_records=3, branch_children=4, uneven=True),
+    "shallow-last-leaf": Shape(leaf_records=3, branch_children=4, late_leaf=True),
 }
 
 
 def busy_history(seed: int = 1, *, writes: int = 300) -> EtcdHistory:
-    history, randomness = EtcdHistory(), random.Random(seed)
+    history = EtcdHistory()
+    rng = random.Random(seed)
     for _ in range(writes):
-        key = b"/registry/pods/%03d" % randomness.randrange(60)
-        match randomness.randrange(6):
+        key = b"/registry/pods/%03d" % rng.randrange(60)
+        match rng.randrange(6):
             case 0:
                 history.delete(key)
             case 1:
-                history.transact([(b"%s/%d" % (key, n), randomness.randbytes(n * 40)) for n in range(4)])
+                history.transact([(b"%s/%d" % (key, n), rng.randbytes(n * 40)) for n in range(4)])
             case _:
-                lease = randomness.choice((0, 0, 5, 1 << 40, (1 << 63) - 1, -2))
-                history.put(key, randomness.randbytes(randomness.randrange(300)), lease=lease)
+                lease = rng.choice((0, 0, 5, 1 << 40, (1 << 63) - 1, -2))
+                history.put(key, rng.randbytes(rng.randrange(300)), lease=lease)
     return history
 
 
 @functools.cache
 def long_history() -> EtcdHistory:
-    """Return enough for several workers, in the middle of a compaction. It is shared: leave it as it is."""
+    """Return a history that is large enough for several workers, and has an unfinished compaction.
+
+    The result is cached. Do not modify it.
+    """
     history = EtcdHistory()
     for number in range(5000):
         if number % 7:

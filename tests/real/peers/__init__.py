@@ -1,5 +1,5 @@
-"""The real things that tests run against, as processes on loopback: S3 servers, a proxy that breaks, a busy client.
+"""Servers and clients that tests run on loopback, such as S3 servers, a fault-injecting proxy and a load generator.
 
-Each peer is a class that starts and ends one thing and knows nothing of pytest; `fixtures` hands them to tests.
-Children die with the test process (`etcd_dr.adapters.programs`), even when that is killed.
+Each class starts and stops one service, and the fixture modules provide them to tests. Child processes exit with the
+test process, even if it is killed (see `etcd_dr.adapters.programs`).
 """

@@ -1,4 +1,4 @@
-"""The chart as a pytest fixture."""
+"""The fixture for the Helm chart."""
 
 from __future__ import annotations
 
@@ -12,5 +12,5 @@ from real.chart_rig import Chart
 
 @pytest.fixture
 def chart(stock_program: Callable[[str], Path], tmp_path: Path) -> Chart:
-    """Return the chart; skips where helm is not at hand."""
+    """Return the chart, or skip the test if helm is not installed."""
     return Chart(stock_program("helm"), tmp_path)

@@ -1,12 +1,11 @@
-"""A headless Chromium that a test drives over a pipe in the DevTools protocol: no driver, no library, no port.
+"""Controls a headless Chromium with the DevTools protocol over a pipe, which requires no driver, library or port.
 
     with Chromium(program, directory) as browser:
         tab = browser.open("http://127.0.0.1:9380/")
-        assert tab.value("document.title") == "..."
-        assert tab.complaints == []
+        assert tab.evaluate("document.title") == "..."
+        assert tab.console_errors == []
 
-What the page says on its console, what it throws and what the browser refuses (content security policy) is kept in
-`complaints`.
+`console_errors` includes uncaught exceptions and Content Security Policy violations.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-_QUIET = (
+_FLAGS = (
     "--headless=new",
     "--no-sandbox",  # tests run as root in containers; the pages are our own
     "--disable-gpu",
@@ -41,21 +40,21 @@ _QUIET = (
     "--remote-debugging-pipe",
 )
 _DEADLINE_SECONDS = 60.0
-_BETWEEN_TWO_PAGES = ("Cannot find context", "context was destroyed", "navigated or closed")
-"""What the browser says of a question that comes while a form or a link leads elsewhere."""
+_NAVIGATION_ERRORS = ("Cannot find context", "context was destroyed", "navigated or closed")
+"""Errors that the browser returns for a command that arrives during a navigation."""
 
 
 def find_chromium() -> Path | None:
-    """Return the browser of this machine, else the one that `make tools-all` unpacks, or None."""
+    """Return the browser from PATH or from `make tools-all`, or None if neither is installed."""
     tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
     names = ("chromium", "chromium-browser", "google-chrome")
-    places = f"{os.environ.get('PATH', '')}:{tools / 'bin'}"
-    found = next((path for name in names if (path := shutil.which(name, path=places))), None)
-    return Path(found) if found else None
+    search_path = f"{os.environ.get('PATH', '')}:{tools / 'bin'}"
+    program = next((path for name in names if (path := shutil.which(name, path=search_path))), None)
+    return Path(program) if program else None
 
 
 class Chromium:
-    """One browser with an empty profile below `directory`."""
+    """A browser process with an empty profile in `directory`."""
 
     def __init__(self, program: Path, directory: Path) -> None:
         self._profile = directory / "chromium-profile"
@@ -66,42 +65,43 @@ class Chromium:
         self._heard: list[dict[str, Any]] = []
 
     def __enter__(self) -> Self:
-        # The browser reads commands from its descriptor 3 and writes answers to 4; ours are above, out of their way.
-        theirs_in, self._to = (_above(end) for end in os.pipe())
-        self._from, theirs_out = (_above(end) for end in os.pipe())
-        command = [str(self._program), *_QUIET, f"--user-data-dir={self._profile}", "about:blank"]
+        # The browser reads commands from descriptor 3 and writes responses to descriptor 4. Move the pipes to higher
+        # numbers, so that dup2 does not overwrite them.
+        browser_input, self._to = (_move_descriptor(descriptor) for descriptor in os.pipe())
+        self._from, browser_output = (_move_descriptor(descriptor) for descriptor in os.pipe())
+        command = [str(self._program), *_FLAGS, f"--user-data-dir={self._profile}", "about:blank"]
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         self._pid = os.posix_spawn(
             self._program,
             command,
             os.environ,
             file_actions=[
-                (os.POSIX_SPAWN_DUP2, theirs_in, 3),
-                (os.POSIX_SPAWN_DUP2, theirs_out, 4),
+                (os.POSIX_SPAWN_DUP2, browser_input, 3),
+                (os.POSIX_SPAWN_DUP2, browser_output, 4),
                 (os.POSIX_SPAWN_OPEN, 1, str(self._log), flags, 0o600),
                 (os.POSIX_SPAWN_DUP2, 1, 2),
             ],
             setsid=True,
         )
-        os.close(theirs_in)
-        os.close(theirs_out)
+        os.close(browser_input)
+        os.close(browser_output)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         with suppress(Exception):
             self.ask("Browser.close")
-        end = time.monotonic() + 10
-        while os.waitpid(self._pid, os.WNOHANG) == (0, 0) and time.monotonic() < end:
+        deadline = time.monotonic() + 10
+        while os.waitpid(self._pid, os.WNOHANG) == (0, 0) and time.monotonic() < deadline:
             time.sleep(0.02)
         with suppress(ProcessLookupError):
-            os.killpg(self._pid, signal.SIGKILL)  # its own session: nobody else's processes are in it
+            os.killpg(self._pid, signal.SIGKILL)  # the group contains only the browser's processes (setsid)
         with suppress(ChildProcessError):
             os.waitpid(self._pid, 0)
         os.close(self._to)
         os.close(self._from)
 
     def open(self, url: str, *, width: int = 1200, height: int = 900, scale: float = 1.0, dark: bool = False) -> Tab:
-        """Return a tab that has loaded `url`. `scale` is device pixels for each CSS pixel."""
+        """Return a tab that has loaded `url`. `scale` is the number of device pixels per CSS pixel."""
         target = self.ask("Target.createTarget", url="about:blank")["targetId"]
         session = self.ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         tab = Tab(self, session)
@@ -121,42 +121,43 @@ class Chromium:
         return tab
 
     def ask(self, method: str, *, session: str = "", **parameters: Any) -> dict[str, Any]:
-        """Return the result of a command. Raises RuntimeError for the browser's error, TimeoutError for silence."""
+        """Send a command and return its result. Raises RuntimeError if it fails, or TimeoutError."""
         self._numbers += 1
-        number = self._numbers
-        message: dict[str, Any] = {"id": number, "method": method, "params": parameters}
+        command_id = self._numbers
+        message: dict[str, Any] = {"id": command_id, "method": method, "params": parameters}
         if session:
             message["sessionId"] = session
         os.write(self._to, json.dumps(message).encode() + b"\0")
-        end = time.monotonic() + _DEADLINE_SECONDS
+        deadline = time.monotonic() + _DEADLINE_SECONDS
         while True:
-            heard = self.hear(end)
-            if heard.get("id") == number:
-                if "error" in heard:
-                    raise RuntimeError(f"{method}: {heard['error']['message']}")
-                return dict(heard["result"])
-            self._heard.append(heard)
+            response = self.hear(deadline)
+            if response.get("id") == command_id:
+                if "error" in response:
+                    raise RuntimeError(f"{method}: {response['error']['message']}")
+                return dict(response["result"])
+            self._heard.append(response)
 
     def hear(self, end: float) -> dict[str, Any]:
-        """Return the next message of the browser."""
+        """Return the next message from the browser."""
         while b"\0" not in self._pending:
             ready, _, _ = select.select([self._from], [], [], max(0.0, end - time.monotonic()))
-            piece = os.read(self._from, 1 << 20) if ready else b""
-            if not piece:
-                raise TimeoutError(f"the browser is silent: {self._log.read_text(errors='replace')[-2000:]}")
-            self._pending += piece
+            chunk = os.read(self._from, 1 << 20) if ready else b""
+            if not chunk:
+                log = self._log.read_text(errors="replace")[-2000:]
+                raise TimeoutError(f"the browser did not respond: {log}")
+            self._pending += chunk
         body, _, self._pending = self._pending.partition(b"\0")
         return dict(json.loads(body))
 
     def events_of(self, session: str) -> list[dict[str, Any]]:
-        """Return and forget what was told about a tab so far."""
-        ours = [told for told in self._heard if told.get("sessionId") == session]
-        self._heard = [told for told in self._heard if told.get("sessionId") != session]
-        return ours
+        """Remove and return the buffered events of a tab."""
+        events = [event for event in self._heard if event.get("sessionId") == session]
+        self._heard = [event for event in self._heard if event.get("sessionId") != session]
+        return events
 
 
-def _above(descriptor: int) -> int:
-    """Return the same end of a pipe under a number from 10 on."""
+def _move_descriptor(descriptor: int) -> int:
+    """Move a file descriptor to a number of at least 10, and return the new descriptor."""
     moved = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, 10)
     os.close(descriptor)
     return moved
@@ -173,42 +174,44 @@ class Tab:
 
     def ask(self, method: str, **parameters: Any) -> dict[str, Any]:
         result = self._browser.ask(method, session=self._session, **parameters)
-        for told in self._browser.events_of(self._session):
-            self._note(told)
+        for event in self._browser.events_of(self._session):
+            self._note(event)
         return result
 
     def go(self, url: str) -> None:
-        """Load an address and wait until it is there: this one, and not what the tab had before it."""
+        """Navigate to the URL and wait for its load event. Load events of earlier pages are ignored."""
         self._wait_for_load(self.ask("Page.navigate", url=url)["loaderId"])
 
     def value(self, expression: str) -> Any:
-        """Return what a JavaScript expression is, as JSON has it."""
-        found = self.ask("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
-        if "exceptionDetails" in found:
-            raise RuntimeError(f"{expression}: {found['exceptionDetails']}")
-        return found["result"].get("value")
+        """Evaluate a JavaScript expression, and return its JSON value."""
+        response = self.ask("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
+        if "exceptionDetails" in response:
+            raise RuntimeError(f"{expression}: {response['exceptionDetails']}")
+        return response["result"].get("value")
 
     def wait_for(self, expression: str, *, seconds: float = 40.0) -> None:
-        """Look again every 100 ms until the expression is true."""
-        end = time.monotonic() + seconds
+        """Poll every 100 ms until the expression is true."""
+        deadline = time.monotonic() + seconds
         while not self._is_so(expression):
-            assert time.monotonic() < end, f"never: {expression}\n{self.value('document.body.innerText')}"
+            assert time.monotonic() < deadline, (
+                f"timed out waiting for {expression}\n{self.value('document.body.innerText')}"
+            )
             time.sleep(0.1)
 
     def _is_so(self, expression: str) -> bool:
         try:
             return bool(self.value(expression))
         except RuntimeError as error:
-            if not any(words in str(error) for words in _BETWEEN_TWO_PAGES):
+            if not any(message in str(error) for message in _NAVIGATION_ERRORS):
                 raise
             return False
 
     def without_scripts(self) -> None:
-        """From the next load on, run no script of the page."""
+        """Disable the page's scripts, starting with the next navigation."""
         self.ask("Emulation.setScriptExecutionDisabled", value=True)
 
     def press(self, key: str) -> None:
-        """Press and let go of a key: Tab, Enter."""
+        """Press and release the Tab or Enter key."""
         code = {"Tab": 9, "Enter": 13}[key]
         text = {"text": "\r"} if key == "Enter" else {}
         for kind in ("keyDown", "keyUp"):
@@ -222,18 +225,18 @@ class Tab:
             )
 
     def picture(self, *, whole: bool = False) -> bytes:
-        """Return the view as PNG, or the whole page."""
+        """Return a PNG screenshot of the viewport or of the full page."""
         shot = self.ask("Page.captureScreenshot", format="png", captureBeyondViewport=whole, **self._clip(whole))
         return base64.b64decode(shot["data"])
 
     @property
     def complaints(self) -> list[str]:
-        """Errors and warnings of the console, exceptions, and what the browser refused to load."""
+        """Console errors and warnings, uncaught exceptions, and blocked resources."""
         self.value("1")
         return list(self._complaints)
 
     def roles(self) -> list[tuple[str, str]]:
-        """Return role and name of everything that a screen reader is told of."""
+        """Return the role and the name of each node in the accessibility tree."""
         nodes = self.ask("Accessibility.getFullAXTree")["nodes"]
         return [
             (node["role"]["value"], node.get("name", {}).get("value", ""))
@@ -241,27 +244,27 @@ class Tab:
             if not node.get("ignored") and "role" in node
         ]
 
-    def _clip(self, whole: bool) -> dict[str, Any]:
-        if not whole:
+    def _clip(self, full_page: bool) -> dict[str, Any]:
+        if not full_page:
             return {}
         size = self.ask("Page.getLayoutMetrics")["cssContentSize"]
         return {"clip": {"x": 0, "y": 0, "width": size["width"], "height": size["height"], "scale": 1}}
 
     def _wait_for_load(self, loader_id: str) -> None:
-        end = time.monotonic() + _DEADLINE_SECONDS
+        deadline = time.monotonic() + _DEADLINE_SECONDS
         while loader_id not in self._loaded:
-            assert time.monotonic() < end, "the page never loaded"
-            told = self._browser.hear(end)
-            if told.get("sessionId") == self._session:
-                self._note(told)
+            assert time.monotonic() < deadline, "the page never loaded"
+            event = self._browser.hear(deadline)
+            if event.get("sessionId") == self._session:
+                self._note(event)
 
-    def _note(self, told: dict[str, Any]) -> None:
-        parameters = told.get("params", {})
-        match told.get("method"):
+    def _note(self, event: dict[str, Any]) -> None:
+        parameters = event.get("params", {})
+        match event.get("method"):
             case "Page.lifecycleEvent" if parameters["name"] == "load":
                 self._loaded.add(parameters["loaderId"])
             case "Runtime.consoleAPICalled" if parameters["type"] in ("error", "warning", "assert"):
-                self._complaints.append(" ".join(str(a.get("value", a)) for a in parameters["args"]))
+                self._complaints.append(" ".join(str(arg.get("value", arg)) for arg in parameters["args"]))
             case "Runtime.exceptionThrown":
                 self._complaints.append(str(parameters["exceptionDetails"]))
             case "Log.entryAdded" if parameters["entry"]["level"] in ("error", "warning"):

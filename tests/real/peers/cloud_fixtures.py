@@ -52,7 +52,7 @@ def gcs_server(stock_program: Callable[[str], Path]) -> Iterator[GcsServer]:
 
 @dataclass(frozen=True)
 class CloudBucket:
-    """An empty container or bucket in an emulator. `plant` writes an object without using etcd-dr."""
+    """An empty container or bucket in an emulator. `add_object` writes an object without using etcd-dr."""
 
     kind: str
     root_url: str

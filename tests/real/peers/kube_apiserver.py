@@ -1,12 +1,10 @@
-"""A real kube-apiserver over a real etcd of its own: RBAC, client certificates, service account tokens.
+"""Runs a real kube-apiserver on a single-member etcd, with RBAC, client certificates and service account tokens.
 
-- One program and one etcd member. No kubelet, so pods stay pending; and no controllers unless it is told that it has
-  some (kube_controllers.py), so namespaces are not finalised.
-- It may be killed, stopped in its tracks (SIGSTOP: it accepts connections and answers nothing) and started again on
-  the same port over the same data.
-- `kubeconfig` files are how everybody gets in: the administrator (group system:masters), and service accounts by a
-  token that the server itself issued.
-- Both 1.20 and current releases start with these flags.
+- There is no kubelet, so pods stay pending. Namespaces are finalized only if controllers run (kube_controllers.py).
+- A test can pause the server, or kill it and restart it with the same port and data.
+- Clients authenticate with a kubeconfig file, either as the administrator (group system:masters) or as a service
+  account with a token that the server issued.
+- The flags work with both Kubernetes 1.20 and current releases.
 """
 
 from __future__ import annotations
@@ -36,24 +34,24 @@ _ISSUER = "https://kubernetes.default.svc"
 
 @functools.cache
 def find_kube_apiserver() -> Path | None:
-    """Return the program, or None; see tools/envtest.py for where it is looked for."""
+    """Return the path of kube-apiserver, or None. See tools/envtest.py for the search order."""
     return envtest.find(os.environ)
 
 
 @functools.cache
 def release_of(program: Path) -> tuple[int, int]:
-    """Return major and minor as one of Kubernetes' programs says them, such as (1, 20)."""
-    said = subprocess.run([program, "--version"], capture_output=True, text=True, check=True, timeout=60)
-    found = re.search(r"v(\d+)\.(\d+)", said.stdout)
-    assert found is not None, said.stdout
-    return int(found[1]), int(found[2])
+    """Return the major and minor version of a Kubernetes program, such as (1, 20)."""
+    result = subprocess.run([program, "--version"], capture_output=True, text=True, check=True, timeout=60)
+    match = re.search(r"v(\d+)\.(\d+)", result.stdout)
+    assert match is not None, result.stdout
+    return int(match[1]), int(match[2])
 
 
 class KubeApiserver(Server):
-    """A server that may run or not; `with KubeApiserver(...)` starts it and ends it and its etcd.
+    """A context manager that starts and stops kube-apiserver and its etcd.
 
-    With `has_controllers` it gives pods their service accounts, as clusters do; until `KubeControllers` run beside it,
-    it refuses pods. With an `encryption_config` it encrypts what it gives to etcd.
+    `has_controllers` enables the ServiceAccount admission plugin, which rejects pods until `KubeControllers` runs.
+    `encryption_config` enables encryption at rest.
     """
 
     def __init__(
@@ -90,8 +88,8 @@ class KubeApiserver(Server):
 
     @property
     def command(self) -> list[str]:
-        """The words that start it, for whoever ends it and starts it again."""
-        return [str(word) for word in self.command_line()]
+        """The command line as strings, for tests that restart the server themselves."""
+        return [str(arg) for arg in self.command_line()]
 
     def __enter__(self) -> Self:
         self.etcd.__enter__()
@@ -106,52 +104,52 @@ class KubeApiserver(Server):
         self.etcd.kill()
 
     def pause(self) -> None:
-        """Stop it in its tracks: connections are accepted by the kernel and nothing is answered."""
-        assert self._process is not None, "it was never started"
+        """Suspend the process. The kernel still accepts connections, but the server does not respond."""
+        assert self._process is not None, "the server was never started"
         stand_still(self._process)
 
     def resume(self) -> None:
-        assert self._process is not None, "it was never started"
+        assert self._process is not None, "the server was never started"
         self._process.send_signal(signal.SIGCONT)
 
     def is_ready(self) -> bool:
-        """Whether /readyz says so to the administrator, and the first namespace is there, which comes a moment later."""
+        """Return whether /readyz succeeds and the `default` namespace, which is created slightly later, exists."""
         context = client_tls(self.admin_tls)
         try:
             for path in ("/readyz", "/api/v1/namespaces/default"):
                 with urllib.request.urlopen(f"{self.url}{path}", timeout=5, context=context):
                     pass
-        except OSError:  # refused, silent, or an answer that is no success
+        except OSError:  # connection refused, timeout or HTTP error
             return False
         return True
 
     @functools.cached_property
     def admin_kubeconfig(self) -> Path:
-        """A kubeconfig file that may do everything."""
+        """The path of a kubeconfig file with full permissions."""
         user = {"client-certificate": str(self.admin_tls.certificate), "client-key": str(self.admin_tls.key)}
         return self._kubeconfig("admin", user, namespace="default")
 
     def service_account_kubeconfig(self, namespace: str, name: str, *, seconds: int = 3600) -> Path:
-        """Return a kubeconfig file of a service account, which must exist, with a token that the server issued."""
+        """Request a token for an existing service account, and return a kubeconfig file that uses it."""
         with self.client() as api:
             token = _issue_token(api, namespace, name, seconds=seconds)
         return self._kubeconfig(f"{namespace}-{name}", {"token": token}, namespace=namespace)
 
     def make_namespace(self, name: str) -> str:
-        """Create a namespace, if it is not there yet, and return its name."""
-        from kubernetes.client import ApiException, CoreV1Api  # noqa: PLC0415 - a second of work that only users of the server pay
+        """Create a namespace if it does not exist, and return its name."""
+        from kubernetes.client import ApiException, CoreV1Api  # noqa: PLC0415 - slow import
 
         with self.client() as api:
             try:
                 CoreV1Api(api).create_namespace({"metadata": {"name": name}}, _request_timeout=60)
-            except ApiException as refusal:
-                if refusal.status != 409:
+            except ApiException as error:
+                if error.status != 409:
                     raise
         return name
 
     def client(self, kubeconfig: Path | None = None) -> Any:
-        """Return a kubernetes ApiClient, the administrator's unless told otherwise; the caller closes it."""
-        from kubernetes import config  # noqa: PLC0415 - a second of work that only users of the server pay
+        """Return a Kubernetes ApiClient, by default for the administrator. The caller must close it."""
+        from kubernetes import config  # noqa: PLC0415 - slow import
 
         return config.new_client_from_config(str(kubeconfig or self.admin_kubeconfig))
 
@@ -175,9 +173,9 @@ class KubeApiserver(Server):
             f"--service-account-signing-key-file={self.token_key}",
             f"--service-account-key-file={self.token_key}",
             "--service-cluster-ip-range=10.0.0.0/24",
-            # Loopback is no address for the Service of the API, and nobody asks for that Service here.
+            # A loopback address is not a valid endpoint of the `kubernetes` Service, and no test uses that Service.
             "--endpoint-reconciler-type=none",
-            # Without controllers nobody makes the token Secrets and the default accounts that this plug-in waits for.
+            # This plugin waits for default service accounts and token Secrets, which only controllers create.
             *([] if self._has_controllers else ["--disable-admission-plugins=ServiceAccount"]),
             "--profiling=false",
             *([f"--encryption-provider-config={self._encryption_config}"] if self._encryption_config else []),
@@ -219,11 +217,13 @@ class TenantApiserver(KubeApiserver):
 
 
 def _issue_token(api: Any, namespace: str, name: str, *, seconds: int) -> str:
-    from kubernetes import client  # noqa: PLC0415 - a second of work that only users of the server pay
+    from kubernetes import client  # noqa: PLC0415 - slow import
 
-    asked = {"spec": {"audiences": [_ISSUER], "expirationSeconds": seconds}}
-    answer = client.CoreV1Api(api).create_namespaced_service_account_token(name, namespace, asked, _request_timeout=60)
-    return str(answer.status.token)
+    request = {"spec": {"audiences": [_ISSUER], "expirationSeconds": seconds}}
+    response = client.CoreV1Api(api).create_namespaced_service_account_token(
+        name, namespace, request, _request_timeout=60
+    )
+    return str(response.status.token)
 
 
 def _rsa_key() -> bytes:

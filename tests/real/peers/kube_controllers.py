@@ -1,9 +1,9 @@
-"""A real kube-controller-manager beside a KubeApiserver: what it makes, collects and finalises is Kubernetes' own doing.
+"""Runs a real kube-controller-manager for a KubeApiserver, so that garbage collection and finalizers are real.
 
-- All controllers that a cluster has, but for those that look after nodes: no kubelet sends signs of life here, and pods
-  on a node without them would be evicted after some minutes.
-- No scheduler and no kubelet: whoever needs running pods binds them and writes their status (shop.py).
-- It listens on no port.
+- All default controllers run except the node lifecycle controller. It would evict pods after a few minutes, because no
+  kubelet sends heartbeats.
+- There is no scheduler or kubelet. A test that needs running pods binds them and writes their status (shop.py).
+- The process does not listen on any port.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from real.peers.server import Server
 
 
 class KubeControllers(Server):
-    """`with KubeControllers(server, program=...)` starts them and ends them; the server runs before and after.
+    """A context manager that starts and stops the controllers.
 
-    The server must have been told that it `has_controllers`.
+    The API server must already be running, with `has_controllers=True`.
     """
 
     def __init__(self, server: KubeApiserver, *, program: Path) -> None:
@@ -30,11 +30,11 @@ class KubeControllers(Server):
         self._program = program
 
     def is_ready(self) -> bool:
-        """Whether the namespace `default` has what pods need."""
+        """Return whether pods can be created in the `default` namespace."""
         api = open_api(kubeconfig=self._server.admin_kubeconfig)
         try:
             return takes_pods(api.get, "default", release=self._server.release)
-        except KubernetesError:  # not there yet
+        except KubernetesError:  # the controllers have not created the objects yet
             return False
         finally:
             api.close()
@@ -48,9 +48,9 @@ class KubeControllers(Server):
             "--controllers=*,-nodelifecycle",
             "--leader-elect=false",
             "--secure-port=0",
-            # Up to 1.23 there is a second port, without any protection.
+            # Releases up to 1.23 also open an insecure port.
             *(["--port=0"] if self._server.release < (1, 24) else []),
-            # One client for all of them: at its default of 20 requests a second they would wait for it, not for the server.
+            # The controllers share one client, whose default limit of 20 requests per second would slow the tests.
             "--kube-api-qps=1000",
             "--kube-api-burst=2000",
             "--pvclaimbinder-sync-period=1s",
@@ -59,9 +59,9 @@ class KubeControllers(Server):
 
 
 def takes_pods(get: Callable[..., KubernetesObject], namespace: str, *, release: tuple[int, int]) -> bool:
-    """Whether the controllers have given a namespace what its first pod needs. Raises ResourceMissing while they have not."""
-    inside = f"/api/v1/namespaces/{namespace}"
-    get(f"{inside}/configmaps/kube-root-ca.crt")
-    account = get(f"{inside}/serviceaccounts/default")
-    # Up to 1.23 each service account has a Secret with a token, and a pod is refused until it is there.
+    """Return whether a namespace has the objects that pods require. Raises ResourceMissing until they are created."""
+    namespace_path = f"/api/v1/namespaces/{namespace}"
+    get(f"{namespace_path}/configmaps/kube-root-ca.crt")
+    account = get(f"{namespace_path}/serviceaccounts/default")
+    # Releases up to 1.23 reject a pod until its service account has a token Secret.
     return bool(account.get("secrets")) or release >= (1, 24)

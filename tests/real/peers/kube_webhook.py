@@ -1,7 +1,6 @@
-"""A webhook that an API server asks before it takes an object, as a Service of a cluster serves it.
+"""An admission webhook that allows every request and records the object names.
 
-The Service has to be of type ExternalName and name `localhost`: an API server of the tests has no way to a pod. It
-agrees to everything and keeps the names that it was asked for.
+The test API server cannot reach pods, so the webhook's Service must be of type ExternalName and point to `localhost`.
 """
 
 from __future__ import annotations
@@ -20,16 +19,20 @@ from real.peers.webhook_receiver import Answering, WebhookReceiver
 
 @contextmanager
 def admission_webhook(directory: Path, *, namespace: str, service: str) -> Iterator[tuple[dict[str, Any], list[str]]]:
-    """Serve a webhook on loopback for a Service of that name, which the caller makes; lend its clientConfig."""
-    authority, host = Authority.of_ten_years("webhook"), f"{service}.{namespace}.svc"
+    """Serve the webhook on loopback, and yield its clientConfig and the list of reviewed object names.
+
+    The caller must create the Service.
+    """
+    authority = Authority.of_ten_years("webhook")
+    host = f"{service}.{namespace}.svc"
     files = authority.issue(host, names=[host]).write(directory, "webhook", ca=authority.certificate)
-    asked: list[str] = []
+    reviewed_names: list[str] = []
 
-    def agree(review: Any) -> Answering:
-        asked.append(review["request"]["name"])
-        answer = {**review, "request": None, "response": {"uid": review["request"]["uid"], "allowed": True}}
-        return Answering(200, {"Content-Type": "application/json"}, json.dumps(answer).encode())
+    def allow(review: Any) -> Answering:
+        reviewed_names.append(review["request"]["name"])
+        response = {**review, "request": None, "response": {"uid": review["request"]["uid"], "allowed": True}}
+        return Answering(200, {"Content-Type": "application/json"}, json.dumps(response).encode())
 
-    with WebhookReceiver(judge=agree, tls=server_tls(files)) as receiver:
-        place = {"namespace": namespace, "name": service, "port": receiver.port}
-        yield {"service": place, "caBundle": b64encode(authority.certificate).decode()}, asked
+    with WebhookReceiver(judge=allow, tls=server_tls(files)) as receiver:
+        reference = {"namespace": namespace, "name": service, "port": receiver.port}
+        yield {"service": reference, "caBundle": b64encode(authority.certificate).decode()}, reviewed_names

@@ -1,9 +1,9 @@
-"""A busy client: writes all kinds of records into a live cluster from a thread, until it is told to stop.
+"""Generates a mixed write load on a real etcd cluster from a background thread.
 
-Puts of up to 9 KB and now and then of a quarter megabyte, deletes, range deletes, transactions of several operations,
-leases that are granted, attached, revoked and left to expire, and compactions where asked for. The order of
-operations follows from the seed; what revision each gets does not. Members that go away and elections are survived by
-asking the next one; a refusal by etcd ends the load and shows when it is stopped.
+The load consists of puts of up to 9 KB (occasionally 256 KiB), deletes, range deletes, transactions, lease operations
+and optional compactions. The seed determines the order of the operations, but not their revisions.
+
+After a member failure or a leader election, the writer reconnects to a running member. Any other error stops the load.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ _LARGE_BYTES = 256 * 1024
 
 
 class LoadWriter:
-    """`with LoadWriter(cluster, seed=1) as load:` writes until the block ends, and raises there what went wrong.
+    """A context manager that writes until the block exits, and then raises any error from the background thread.
 
-    `keys` bounds how many different keys there are. With `keeps` it also compacts now and then, down to so many
-    revisions; a busy machine writes some 50 of them in a tenth of a second, and may pause for longer.
+    `keys` limits the number of distinct keys. If `retained_revisions` is set, the writer occasionally compacts the
+    history to that many revisions. Allow a margin: a busy machine writes about 50 revisions in 0.1 s, and can pause the
+    test for longer than that.
     """
 
     def __init__(self, cluster: LocalCluster, *, seed: int, keys: int = 300, keeps: int | None = None) -> None:
@@ -63,23 +64,23 @@ class LoadWriter:
             raise self._failure
 
     def wait_for(self, operations: int, *, deadline_seconds: float = 60.0) -> int:
-        """Block until this many more operations went through; return the revision then. Raises what ended the load."""
-        wanted = self.operations + operations
-        return self._wait(lambda: self.operations >= wanted, deadline_seconds)
+        """Wait for this many more operations, and return the revision. Raises the error that stopped the load."""
+        target = self.operations + operations
+        return self._wait(lambda: self.operations >= target, deadline_seconds)
 
     def wait_until_compacted(self, *, deadline_seconds: float = 180.0) -> int:
-        """Block until the first compaction of its own is through, and go on as `wait_for` does."""
+        """Wait for this writer's first compaction, and return the revision."""
         return self._wait(lambda: self.compactions > 0, deadline_seconds)
 
-    def _wait(self, is_there: Callable[[], bool], deadline_seconds: float) -> int:
+    def _wait(self, condition: Callable[[], bool], deadline_seconds: float) -> int:
         with self._progress:
-            arrived = self._progress.wait_for(lambda: is_there() or self._failure is not None, deadline_seconds)
+            is_met = self._progress.wait_for(lambda: condition() or self._failure is not None, deadline_seconds)
         if self._failure is not None:
             raise self._failure
-        if not arrived:
+        if not is_met:
             raise TimeoutError(
-                f"only {self.operations} operations, {self.compactions} of them compactions, were there "
-                f"after {deadline_seconds:g} s"
+                f"timed out after {deadline_seconds:g} s "
+                f"with {self.operations} operations and {self.compactions} compactions"
             )
         return self.revision
 
@@ -87,7 +88,7 @@ class LoadWriter:
         try:
             while not self._stops.is_set():
                 self._write_through_one_member()
-        except Exception as failure:  # noqa: BLE001 - shown to the test's own thread by wait_for and __exit__
+        except Exception as failure:  # noqa: BLE001 - wait_for and __exit__ raise it in the test's thread
             self._failure = failure
             with self._progress:
                 self._progress.notify_all()
@@ -119,9 +120,9 @@ class LoadWriter:
     def _key(self) -> bytes:
         return b"/load/%05d" % self._random.randrange(self._keys)
 
-    def _value(self, largest: int = 9000) -> bytes:
-        # Mostly small, as Kubernetes objects are; random, so that nothing compresses away.
-        return self._random.randbytes(int(largest * self._random.random() ** 3))
+    def _value(self, max_bytes: int = 9000) -> bytes:
+        # Most values are small, like Kubernetes objects. Random bytes make them incompressible.
+        return self._random.randbytes(int(max_bytes * self._random.random() ** 3))
 
     def _put(self, gateway: EtcdGateway) -> dict[str, Any]:
         return gateway.call("/v3/kv/put", {"key": encoded(self._key()), "value": encoded(self._value())})
@@ -135,11 +136,12 @@ class LoadWriter:
 
     def _delete_range(self, gateway: EtcdGateway) -> dict[str, Any]:
         first = self._random.randrange(self._keys)
-        start, end = b"/load/%05d" % first, b"/load/%05d" % (first + 5)
+        start = b"/load/%05d" % first
+        end = b"/load/%05d" % (first + 5)
         return gateway.call("/v3/kv/deleterange", {"key": encoded(start), "range_end": encoded(end)})
 
     def _transact(self, gateway: EtcdGateway) -> dict[str, Any]:
-        # etcd refuses a transaction that writes one key twice, so the keys are drawn without repetition.
+        # etcd rejects a transaction that writes a key twice, so sample without replacement.
         numbers = self._random.sample(range(self._keys), 5)
         puts = [
             {"requestPut": {"key": encoded(b"/load/%05d" % number), "value": encoded(self._value(500))}}
@@ -149,10 +151,10 @@ class LoadWriter:
         return gateway.call("/v3/kv/txn", {"success": [*puts, removal]})
 
     def _grant(self, gateway: EtcdGateway) -> dict[str, Any]:
-        # Two seconds expire while a test runs; an hour does not.
-        answer = gateway.call("/v3/lease/grant", {"TTL": str(self._random.choice([2, 3600]))})
-        self._leases.append(str(answer["ID"]))
-        return answer
+        # The short leases expire during a test, and the long leases do not.
+        response = gateway.call("/v3/lease/grant", {"TTL": str(self._random.choice([2, 3600]))})
+        self._leases.append(str(response["ID"]))
+        return response
 
     def _put_with_lease(self, gateway: EtcdGateway) -> dict[str, Any] | None:
         if not self._leases:
@@ -168,11 +170,11 @@ class LoadWriter:
         return self._unless_lease_is_gone(lease, lambda: gateway.call("/v3/lease/revoke", {"ID": lease}))
 
     def _unless_lease_is_gone(self, lease: str, call: Callable[[], dict[str, Any]]) -> dict[str, Any] | None:
-        """Carry out a call that names a lease, which may have expired in the meantime: that is part of the load."""
+        """Run a call that uses a lease. Return None if the lease has expired, which is expected."""
         try:
             return call()
-        except EtcdError as refusal:
-            if "lease not found" not in refusal.message:
+        except EtcdError as error:
+            if "lease not found" not in error.message:
                 raise
             if lease in self._leases:
                 self._leases.remove(lease)
@@ -184,11 +186,11 @@ class LoadWriter:
         if revision <= 10:
             return None
         try:
-            answer = gateway.call("/v3/kv/compaction", {"revision": str(revision)})
-        except EtcdError as refusal:
-            # Two writers compact at their own pace; the slower one finds the work done.
-            if "has been compacted" not in refusal.message:
+            response = gateway.call("/v3/kv/compaction", {"revision": str(revision)})
+        except EtcdError as error:
+            # Another writer may already have compacted past this revision.
+            if "has been compacted" not in error.message:
                 raise
             return None
         self.compactions += 1
-        return answer
+        return response

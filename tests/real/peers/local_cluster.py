@@ -1,10 +1,10 @@
-"""The cluster of `etcd-dr demo` for tests: with settings, learners, members that stand still, and a way to ask them over HTTP.
+"""Extends the local cluster of `etcd-dr demo` with settings, learners, paused members and an HTTP client.
 
-- Stopping waits for the process itself, not for its port: etcd lets go of its peers slowly, and a successor that comes
-  too early meets the old member.
-- `/health`, `/version` and the JSON gateway under `/v3` need the standard library alone. Keys and values are bytes here and
-  base64 on the wire (etcd's api-grpc-gateway documentation); 64-bit numbers are text there, and callers convert what they
-  use.
+- Stopping a member waits for the process to exit, not for its port to close. etcd closes peer connections slowly, and a
+  replacement that starts too early conflicts with the old process.
+- The client uses `/health`, `/version` and the JSON gateway under `/v3`, which require only the standard library. The
+  gateway encodes keys and values as base64 (see etcd's api-grpc-gateway documentation). It encodes 64-bit integers as
+  strings, which callers must convert.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from fakes.loopback import client_tls
 
 @dataclass(frozen=True, slots=True)
 class EtcdBinaries:
-    """The programs of one version. `etcdutl` came with 3.5; where it is missing, etcdctl does its work."""
+    """The programs of one etcd version. Before 3.5, `etcdutl` is None and etcdctl provides its commands."""
 
     version: str
     etcd: Path
@@ -44,62 +44,63 @@ class EtcdBinaries:
 
     @property
     def release(self) -> tuple[int, ...]:
-        """The version as numbers, for comparing: (3, 5, 30). What follows a `-` or `+` is not looked at."""
+        """The version as a comparable tuple, such as (3, 5, 30), without any pre-release or build suffix."""
         plain = self.version.replace("+", "-").partition("-")[0]
         return tuple(int(part) for part in plain.split(".") if part.isdigit())
 
 
 def find_etcd_binaries(environ: Mapping[str, str]) -> tuple[EtcdBinaries, ...]:
-    """Return every etcd at hand, oldest version first: of the directories that the environment names, `.tools`, and PATH."""
+    """Return the etcd versions in the configured tool directories, `.tools` and PATH, oldest first."""
     tools = environ.get("ETCD_DR_TOOLS_DIR") or ".tools"
-    places = [path.absolute() for path in tool_directories_from_environment({**environ, "ETCD_DR_TOOLS_DIR": tools})]
-    found = InstalledPrograms(places, search_path=environ.get("PATH", "")).find("etcd")
-    beside = {each: [each.path.with_name(name) for name in ("etcdctl", "etcdutl")] for each in found}
-    return tuple(
-        EtcdBinaries(str(each.version), each.path, etcdctl, etcdutl if etcdutl.exists() else None)
-        for each, (etcdctl, etcdutl) in beside.items()
-        if etcdctl.exists()
-    )
+    directories = tool_directories_from_environment({**environ, "ETCD_DR_TOOLS_DIR": tools})
+    programs = InstalledPrograms([path.absolute() for path in directories], search_path=environ.get("PATH", ""))
+    installed = []
+    for etcd in programs.find("etcd"):
+        etcdctl = etcd.path.with_name("etcdctl")
+        etcdutl = etcd.path.with_name("etcdutl")
+        if etcdctl.exists():
+            installed.append(EtcdBinaries(str(etcd.version), etcd.path, etcdctl, etcdutl if etcdutl.exists() else None))
+    return tuple(installed)
 
 
 def preferred_etcd_binaries(environ: Mapping[str, str]) -> EtcdBinaries:
-    """Return the one to use when no version was asked for: the newest 3.5, which most clusters run, else the newest.
+    """Return the default version for tests: the newest 3.5, which most clusters run, or else the newest version.
 
-    Raises ToolMissing when no etcd is at hand.
+    Raises ToolMissing if etcd is not installed.
     """
-    found = find_etcd_binaries(environ)
-    if not found:
+    installed = find_etcd_binaries(environ)
+    if not installed:
         raise ToolMissing(
-            "no etcd program was found",
+            "etcd is not installed",
             subject="etcd",
-            next_step="Fetch one into .tools with: make tools (or put etcd and etcdctl on PATH)",
+            next_step="Run `make tools`, or add etcd and etcdctl to PATH.",
         )
-    return max(found, key=lambda binaries: (binaries.release[:2] == (3, 5), binaries.release))
+    return max(installed, key=lambda binaries: (binaries.release[:2] == (3, 5), binaries.release))
 
 
-_PASSES = (503, 504)
-"""What the gateway makes of gRPC's Unavailable and DeadlineExceeded: etcd's words for an election (rpctypes, error.go)."""
-_DROPPED = "raft proposal dropped"
-"""Raft's own words for a write in the instant without a leader, which etcd passes on as an unknown error (raft.go)."""
-_BETWEEN_TRIES_SECONDS = 0.05
-_ASK_EVERY_SECONDS = 0.25
-_EXISTS = "Peer URLs already exists"
+_TRANSIENT_STATUSES = (503, 504)
+"""The HTTP statuses for gRPC's Unavailable and DeadlineExceeded, returned during an election (rpctypes, error.go)."""
+_PROPOSAL_DROPPED = "raft proposal dropped"
+"""Raft's error for a write while there is no leader. etcd returns it with the status Unknown (raft.go)."""
+_RETRY_DELAY_SECONDS = 0.05
+_MEMBER_ADD_RETRY_SECONDS = 0.25
+_PEER_URL_EXISTS = "Peer URLs already exists"
 
 
 def stand_still(process: subprocess.Popen[bytes]) -> None:
-    """Stop a child in its tracks (SIGSTOP), and return once all of its threads stand, or it has ended.
+    """Send SIGSTOP to a child process, and wait until all its threads have stopped or it has exited.
 
-    Its sockets stay open, the kernel goes on to take connections, and nothing answers. SIGCONT lets it go on.
+    The sockets stay open and the kernel still accepts connections, but the process does not respond until SIGCONT.
     """
     process.send_signal(signal.SIGSTOP)
-    # The signal is only sent by now; a thread on another processor may still answer one more call.
+    # Signals are asynchronous. Without this wait, a thread on another CPU could still serve a request.
     os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
 
 class EtcdGateway:
-    """A connection to one member, opened when needed and anew after a failure; not for several threads at once.
+    """An HTTP client for one member. It connects on demand, reconnects after a failure, and is not thread-safe.
 
-    `timeout_seconds` bounds each step of a call, not the whole of it.
+    `timeout_seconds` applies to each socket operation, not to the entire call.
     """
 
     def __init__(self, *, port: int, tls: TlsFiles, timeout_seconds: float = 5.0) -> None:
@@ -116,17 +117,17 @@ class EtcdGateway:
         self.close()
 
     def close(self) -> None:
-        """Close the connection; the next call opens another. Safe to call twice."""
+        """Close the connection if it is open. The next call reconnects."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
     def is_serving(self) -> bool:
-        """Whether the member answers at all; true of learners too, and of a member whose cluster lost quorum."""
+        """Return whether the member responds. Learners and members without quorum also respond."""
         return self._answers_well("/version")
 
     def is_healthy(self) -> bool:
-        """Whether the member reads with quorum and has no alarm."""
+        """Return whether the member has quorum and no alarms."""
         return self._answers_well("/health")
 
     def has_cluster_version(self) -> bool:
@@ -138,40 +139,41 @@ class EtcdGateway:
         return status == 200 and json.loads(content)["etcdcluster"] != "not_decided"
 
     def call(self, path: str, body: Mapping[str, object]) -> dict[str, Any]:
-        """POST to the gateway, as in `call("/v3/kv/put", {...})`, and return the answer.
+        """POST to the gateway, as in `call("/v3/kv/put", {...})`, and return the response.
 
-        Raises MemberUnreachable, MemberTimeout, TlsRefused, or EtcdError with etcd's own words when it refuses.
+        Raises MemberUnreachable, MemberTimeout or TlsRefused. If etcd rejects the request, raises EtcdError with etcd's
+        message.
         """
         status, content = self._request("POST", path, json.dumps(body).encode())
-        answer: dict[str, Any] = json.loads(content)
+        response: dict[str, Any] = json.loads(content)
         if status != 200:
-            message = str(answer.get("message") or answer.get("error") or answer)
+            message = str(response.get("message") or response.get("error") or response)
             raise EtcdError(message, subject=self.endpoint, context={"path": path, "status": status})
-        return answer
+        return response
 
     def put(self, key: bytes, value: bytes, *, lease: int = 0) -> int:
-        """Write one key and return the revision that it got."""
-        answer = self.call("/v3/kv/put", {"key": encoded(key), "value": encoded(value), "lease": str(lease)})
-        return revision_of(answer)
+        """Write one key, and return the new revision."""
+        response = self.call("/v3/kv/put", {"key": encoded(key), "value": encoded(value), "lease": str(lease)})
+        return revision_of(response)
 
     def put_through(self, key: bytes, value: bytes, *, deadline_seconds: float = 60.0) -> int:
-        """Write one key, again where an election lost it, and return the revision that it got last.
+        """Write one key, retrying after transient errors, and return the revision of the last attempt.
 
-        A leader that a busy machine held up for half a second is replaced, and what was proposed to it is lost.
+        If a busy machine stalls the leader for half a second, an election starts and pending proposals are lost.
         """
         body = {"key": encoded(key), "value": encoded(value)}
         return revision_of(self.call_through("/v3/kv/put", body, deadline_seconds=deadline_seconds))
 
     def call_through(self, path: str, body: Mapping[str, object], *, deadline_seconds: float = 60.0) -> dict[str, Any]:
-        """Call as `call` does, again where an election cut it off: for what may be done twice."""
-        ends = time.monotonic() + deadline_seconds
+        """Like `call`, but retry after transient errors. Use this only for requests that are safe to repeat."""
+        deadline = time.monotonic() + deadline_seconds
         while True:
             try:
                 return self.call(path, body)
             except EtcdError as failure:
-                if not may_pass(failure) or time.monotonic() >= ends:
+                if not may_pass(failure) or time.monotonic() >= deadline:
                     raise
-                time.sleep(_BETWEEN_TRIES_SECONDS)
+                time.sleep(_RETRY_DELAY_SECONDS)
 
     def _answers_well(self, path: str) -> bool:
         try:
@@ -185,11 +187,11 @@ class EtcdGateway:
             with translate_http_errors(self.endpoint, seconds=self._timeout_seconds):
                 connection = self._connection or self._connect()
                 connection.request(method, path, body)
-                answer = connection.getresponse()
-                return answer.status, answer.read()
+                response = connection.getresponse()
+                return response.status, response.read()
         except EtcdError as error:
             self.close()
-            if isinstance(error.__cause__, http.client.HTTPException):  # it ended in the middle of its answer
+            if isinstance(error.__cause__, http.client.HTTPException):  # the response was truncated
                 raise MemberUnreachable(error.message, subject=self.endpoint) from error
             raise
 
@@ -201,71 +203,72 @@ class EtcdGateway:
 
 
 def may_pass(failure: EtcdError) -> bool:
-    """Return whether another member, or the same one a moment later, will do what was asked."""
-    is_election = failure.context.get("status") in _PASSES or failure.message == _DROPPED
+    """Return whether the request can succeed on another member, or on the same member later."""
+    is_election = failure.context.get("status") in _TRANSIENT_STATUSES or failure.message == _PROPOSAL_DROPPED
     return is_election or isinstance(failure, MemberUnreachable | MemberTimeout)
 
 
 def encoded(data: bytes) -> str:
-    """Return bytes as the gateway wants them."""
+    """Encode a key or a value for the JSON gateway."""
     return base64.b64encode(data).decode()
 
 
 def revision_of(answer: Mapping[str, Any]) -> int:
-    """Return the revision in an answer's header."""
+    """Return the revision in a response header."""
     return int(answer["header"]["revision"])
 
 
 class EtcdProcess(local_cluster.EtcdProcess):
-    """A member of the tests' own clusters."""
+    """A member of a test cluster."""
 
     is_learner = False
 
-    def __init__(self, settings: LocalMemberSettings, *, binaries: EtcdBinaries, **more: Any) -> None:
-        super().__init__(settings, etcd=binaries.etcd, **more)
+    def __init__(self, settings: LocalMemberSettings, *, binaries: EtcdBinaries, **options: Any) -> None:
+        super().__init__(settings, etcd=binaries.etcd, **options)
         self._binaries = binaries
 
     @property
     def binaries(self) -> EtcdBinaries:
-        """The release that it is started with."""
+        """The etcd version that the next `start` uses."""
         return self._binaries
 
     @binaries.setter
     def binaries(self, binaries: EtcdBinaries) -> None:
-        self._binaries, self.etcd = binaries, binaries.etcd
+        self._binaries = binaries
+        self.etcd = binaries.etcd
 
     def _make_error(self, kind: type[EtcdError], message: str) -> EtcdError:
         failure = super()._make_error(kind, message)
-        failure.add_note(str(failure.context["log"]))  # the test's report has it then
+        failure.add_note(str(failure.context["log"]))  # shows the log in the test report
         return failure
 
     def wait_until_healthy(self, *, deadline_seconds: float = 30.0) -> None:
-        """Return when the member reads with quorum; for a learner, which may not, when it answers at all.
+        """Wait until the member is healthy. A learner cannot serve quorum reads, so it only has to respond.
 
-        Raises MemberUnreachable when the process ends first, and MemberTimeout when the deadline passes; both carry
-        the end of its log.
+        Raises MemberUnreachable if the process exits, or MemberTimeout if the deadline expires. Both errors include the
+        end of the member's log.
         """
         with self.gateway(timeout_seconds=1.0) as gateway:
             is_ready = gateway.is_serving if self.is_learner else gateway.is_healthy
             self.wait_until(is_ready, deadline_seconds=deadline_seconds)
 
     def wait_until_serving(self, *, deadline_seconds: float = 30.0) -> None:
-        """Return when the member answers at all, with or without quorum. Raises as `wait_until_healthy` does."""
+        """Wait until the member responds, with or without quorum. Raises the same errors as `wait_until_healthy`."""
         with self.gateway(timeout_seconds=1.0) as gateway:
             self.wait_until(gateway.is_serving, deadline_seconds=deadline_seconds)
 
     def gateway(self, *, timeout_seconds: float = 5.0) -> EtcdGateway:
-        """Return a new way to speak to this member, whether it runs or not; the caller closes it."""
+        """Return a new client for this member, even if the member is stopped. The caller must close it."""
         return EtcdGateway(port=self.settings.client_port, tls=self._client_tls, timeout_seconds=timeout_seconds)
 
     def stop(self, *, deadline_seconds: float = 20.0) -> None:
-        """Ask the process to end (SIGTERM), wait for it, and kill it when the deadline passes."""
+        """Send SIGTERM and wait for the process to exit. Kill it if the deadline expires."""
         if self._process is None or not self._is_child_running:
-            with self._find_external_process() as other:
-                if other is not None:
-                    other.terminate(until=time.monotonic() + deadline_seconds)
+            with self._find_external_process() as external:
+                if external is not None:
+                    external.terminate(until=time.monotonic() + deadline_seconds)
             return
-        self.resume()  # a paused process would never see the request
+        self.resume()  # a paused process cannot handle SIGTERM
         self._process.terminate()
         try:
             self._process.wait(deadline_seconds)
@@ -273,12 +276,12 @@ class EtcdProcess(local_cluster.EtcdProcess):
             self.kill()
 
     def pause(self) -> None:
-        """Stand the process still (SIGSTOP): its sockets stay open and nothing answers, as on a stalled host."""
+        """Suspend the process to simulate a stalled host. Its sockets stay open, but it does not respond."""
         if self._process is not None and self._is_child_running:
             stand_still(self._process)
 
     def resume(self) -> None:
-        """Let a paused process go on. No-op when it is not paused."""
+        """Resume the process if it is paused."""
         if self._process is not None:
             self._process.send_signal(signal.SIGCONT)
 
@@ -291,24 +294,24 @@ class EtcdProcess(local_cluster.EtcdProcess):
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """What the members of a cluster have in common. The defaults are for clusters that live for minutes.
+    """Settings for all members of a cluster. The defaults suit short-lived test clusters.
 
-    `durable` waits for the disk at every write, as etcd does by default; without it a power cut may lose data.
-    `quota_bytes` None is etcd's own 2 GiB. `flags` are etcd's, added last on every command line.
+    `durable` enables fsync, which is etcd's default and prevents data loss in a power failure. If `quota_bytes` is
+    None, etcd uses its default of 2 GiB. `flags` are appended to each member's command line.
     """
 
     size: int = 3
     name_prefix: str = "m"
     durable: bool = False
     quota_bytes: int | None = None
-    # A tenth of a second and a second are etcd's own; half of that elects sooner and still stands a busy machine.
+    # Half of etcd's defaults. Elections are faster, and the cluster still tolerates a busy machine.
     heartbeat_milliseconds: int = 50
     election_milliseconds: int = 500
     certificates_valid_for: timedelta = timedelta(days=2)
     flags: tuple[str, ...] = ()
 
     def command_line(self, binaries: EtcdBinaries) -> tuple[str, ...]:
-        """Return these settings as etcd's flags, as far as this version knows them."""
+        """Return the settings as etcd flags, omitting flags that this version does not support."""
         flags = [
             f"--heartbeat-interval={self.heartbeat_milliseconds}",
             f"--election-timeout={self.election_milliseconds}",
@@ -321,12 +324,13 @@ class ClusterSettings:
 
 
 class LocalCluster(local_cluster.LocalCluster):
-    """A running cluster; `with LocalCluster(...) as cluster:` starts it healthy and kills it at the end."""
+    """A context manager that starts a cluster, waits until it is healthy, and kills it on exit."""
 
     members: list[EtcdProcess]
 
     def __init__(self, directory: Path, *, binaries: EtcdBinaries, settings: ClusterSettings | None = None) -> None:
-        self.binaries, self.settings = binaries, settings or ClusterSettings()
+        self.binaries = binaries
+        self.settings = settings or ClusterSettings()
         super().__init__(
             directory,
             etcd=binaries.etcd,
@@ -347,93 +351,95 @@ class LocalCluster(local_cluster.LocalCluster):
                 member.wait_until(gateway.has_cluster_version, deadline_seconds=deadline_seconds)
 
     def gateway(self) -> EtcdGateway:
-        """Return a way to speak to the first member that runs; the caller closes it. MemberUnreachable if none runs."""
+        """Return a client for the first running member, or raise MemberUnreachable. The caller must close it."""
         for member in self.members:
             if member.is_running:
                 return member.gateway()
-        raise MemberUnreachable("no member of the local cluster runs", subject=str(self.directory))
+        raise MemberUnreachable("no member of the local cluster is running", subject=str(self.directory))
 
     def start(self) -> None:
-        """Start every member that does not run."""
+        """Start all stopped members."""
         for member in self.members:
             member.start()
 
     def wait_until_healthy(self, *, deadline_seconds: float = 60.0) -> None:
-        """Wait for each member in turn; the deadline is for each."""
+        """Wait until all members are healthy. The deadline applies to each member separately."""
         for member in self.members:
             member.wait_until_healthy(deadline_seconds=deadline_seconds)
 
     def stop(self) -> None:
-        """Stop every member as an administrator would, one after the other."""
+        """Stop the members gracefully, one at a time."""
         for member in self.members:
             member.stop()
 
     def add_learner(self, name: str = "learner", *, deadline_seconds: float = 60.0) -> EtcdProcess:
-        """Add a member that does not vote, start it, and return it once it serves."""
+        """Add and start a learner, and return it after it responds."""
         [client_port, peer_port] = free_ports(2)
-        known = {member.name: member.settings.peer_url for member in self.members}
+        peer_urls = {member.name: member.settings.peer_url for member in self.members}
         learner = self._make_process(self._make_settings(name, client_port, peer_port))
         self._register_learner(learner.settings.peer_url, deadline_seconds=deadline_seconds)
         learner.settings = replace(
             learner.settings,
-            initial_cluster={**known, name: learner.settings.peer_url},
+            initial_cluster={**peer_urls, name: learner.settings.peer_url},
             joins_existing=True,
         )
         learner.is_learner = True
         self._wait_until_known(learner.settings.peer_url, deadline_seconds=deadline_seconds)
         self.members.append(learner)
-        # One that joins ends where its peers answer too late, and a supervisor starts it again.
-        for is_last in (False, False, True):
+        # A joining member exits if its peers respond too slowly. Restart it, as a process supervisor would.
+        for is_last_attempt in (False, False, True):
             learner.start()
             try:
                 learner.wait_until_healthy(deadline_seconds=deadline_seconds)
                 break
             except MemberUnreachable:
-                if is_last:
+                if is_last_attempt:
                     raise
         return learner
 
     def _register_learner(self, peer_url: str, *, deadline_seconds: float) -> None:
-        """Ask until the cluster agrees: it refuses until all members were connected for 5 s (server.go, HealthInterval).
+        """Add the learner to the member list, retrying until the cluster accepts the request.
 
-        A call that an election cut off may have been carried out; then the next one is refused because the member exists.
+        etcd rejects the request until all members have been connected for 5 s (server.go, HealthInterval). A request
+        that an election interrupted may have taken effect, in which case the retry fails because the member exists.
         """
-        deadline, was_cut_off = time.monotonic() + deadline_seconds, False
+        deadline = time.monotonic() + deadline_seconds
+        was_interrupted = False
         with self.gateway() as gateway:
             while True:
                 try:
                     gateway.call("/v3/cluster/member/add", {"peerURLs": [peer_url], "isLearner": True})
-                except EtcdError as refusal:
-                    if was_cut_off and _EXISTS in refusal.message:
+                except EtcdError as error:
+                    if was_interrupted and _PEER_URL_EXISTS in error.message:
                         return
-                    was_cut_off |= may_pass(refusal)
-                    is_passing = may_pass(refusal) or "unhealthy cluster" in refusal.message
-                    if not is_passing or time.monotonic() >= deadline:
+                    was_interrupted |= may_pass(error)
+                    can_retry = may_pass(error) or "unhealthy cluster" in error.message
+                    if not can_retry or time.monotonic() >= deadline:
                         raise
-                    time.sleep(_ASK_EVERY_SECONDS)
+                    time.sleep(_MEMBER_ADD_RETRY_SECONDS)
                 else:
                     return
 
     def _wait_until_known(self, peer_url: str, *, deadline_seconds: float) -> None:
-        """Return once every voter that runs has this member in its own list.
+        """Wait until every running voter has the peer URL in its local member list.
 
-        One that joins asks any of them, and ends where that one has not applied its addition yet ("member count is
-        unequal", server/etcdserver/bootstrap.go).
+        A joining member can query any voter. If that voter has not applied the change yet, the new member exits with
+        "member count is unequal" (server/etcdserver/bootstrap.go).
         """
         for member in self.members:
             if member.is_running and not member.is_learner:
                 with member.gateway(timeout_seconds=1.0) as gateway:
-                    member.wait_until(lambda: _lists(gateway, peer_url), deadline_seconds=deadline_seconds)
+                    member.wait_until(lambda: _has_peer(gateway, peer_url), deadline_seconds=deadline_seconds)
 
     def _make_process(self, settings: LocalMemberSettings) -> EtcdProcess:
         log = self.directory / f"{settings.name}.log"
         return EtcdProcess(settings, binaries=self.binaries, log=log, client_tls=self.client_tls)
 
 
-def _lists(gateway: EtcdGateway, peer_url: str) -> bool:
-    """Return whether a member's own list has this peer URL; without `linearizable` it is its own."""
+def _has_peer(gateway: EtcdGateway, peer_url: str) -> bool:
+    """Return whether the member's local (not linearizable) member list contains the peer URL."""
     try:
-        answer = gateway.call("/v3/cluster/member/list", {})
+        response = gateway.call("/v3/cluster/member/list", {})
     except EtcdError:
         return False
-    return any(peer_url in member.get("peerURLs", ()) for member in answer.get("members", ()))
+    return any(peer_url in member.get("peerURLs", ()) for member in response.get("members", ()))

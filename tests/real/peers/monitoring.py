@@ -1,4 +1,4 @@
-"""A real Prometheus and a real Alertmanager on loopback, fast: every second a scrape, a judgement, a delivery."""
+"""Runs Prometheus and Alertmanager on loopback, with scrape, evaluation and notification intervals of one second."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ import yaml
 
 from real.peers.server import Server
 
-# Debian's Alertmanager reads its templates from here, also when a webhook needs none.
+# Debian's Alertmanager loads templates from this path, even though webhooks do not use them.
 _TEMPLATES = re.compile(rb"/usr/share/prometheus/alertmanager(?!/)")
 
 
 class _Server(Server):
-    """A program that says over HTTP when it is ready. Its port is known once it is."""
+    """A server with a `/-/ready` endpoint. Its address is valid only after it has started."""
 
     @property
     def address(self) -> str:
@@ -38,11 +38,11 @@ class _Server(Server):
 
 
 class Alertmanager(_Server):
-    """Hands every alert to one webhook at once, and its end too."""
+    """Sends all firing and resolved alerts to one webhook without delay."""
 
     def __init__(self, program: Path, directory: Path, *, webhook: str) -> None:
         super().__init__(directory / "alertmanager")
-        self._program = _with_templates_beside(program, self.directory)
+        self._program = _with_local_templates(program, self.directory)
         self._config = self.directory / "alertmanager.yaml"
         route = {"receiver": "hook", "group_by": ["..."], "group_wait": "0s", "group_interval": "1s"}
         receiver = {"name": "hook", "webhook_configs": [{"url": webhook, "send_resolved": True}]}
@@ -52,7 +52,7 @@ class Alertmanager(_Server):
 
     def command_line(self) -> list[str | Path]:
         return [
-            *("env", f"--chdir={self.directory}", self._program),  # its templates lie there
+            *("env", f"--chdir={self.directory}", self._program),  # the template path may be relative
             f"--config.file={self._config}",
             f"--storage.path={self.directory / 'data'}",
             f"--web.listen-address={self.address}",
@@ -61,7 +61,7 @@ class Alertmanager(_Server):
 
 
 class Prometheus(_Server):
-    """Scrapes its targets, judges the rules, and tells an Alertmanager."""
+    """Scrapes the targets, evaluates the rules, and sends alerts to an Alertmanager."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Prometheus(_Server):
         rules: Mapping[str, Any],
         alertmanager: Alertmanager,
     ) -> None:
-        """`alertmanager` is one that runs."""
+        """`alertmanager` must already be running."""
         super().__init__(directory / "prometheus")
         self._program = program
         (self.directory / "rules.yaml").write_text(yaml.safe_dump(dict(rules)))
@@ -98,14 +98,17 @@ class Prometheus(_Server):
         ]
 
     def query(self, expression: str) -> list[Any]:
-        """Return what an expression gives now."""
-        found = self.get(f"/api/v1/query?{urllib.parse.urlencode({'query': expression})}")["data"]["result"]
-        return list(found)
+        """Return the result of an instant PromQL query."""
+        samples = self.get(f"/api/v1/query?{urllib.parse.urlencode({'query': expression})}")["data"]["result"]
+        return list(samples)
 
 
-def _with_templates_beside(program: Path, directory: Path) -> Path:
-    """Return a program that finds its templates on this machine: a copy that looks below its working directory, if need
-    be. The place is a constant in the program, so another one must be as long as it."""
+def _with_local_templates(program: Path, directory: Path) -> Path:
+    """Return an Alertmanager binary that can find its templates.
+
+    If the built-in template directory does not exist, return a copy that is patched to use a relative path. The path is
+    a constant in the binary, so the replacement must have the same length.
+    """
     content = program.read_bytes()
     if _TEMPLATES.search(content) is None or Path("/usr/share/prometheus/alertmanager").is_dir():
         return program

@@ -1,4 +1,4 @@
-"""A kubeadm node of files and of stand-ins for what answers on a real one, behind this machine's shell or another."""
+"""Simulates a kubeadm node with a local directory and stub scripts for systemctl, ss, journalctl and crictl."""
 
 from __future__ import annotations
 
@@ -24,20 +24,26 @@ LISTED = (
 
 
 def mounting(commands: str, *, then: str = "sh") -> tuple[str, ...]:
-    """Return a shell that runs these commands in a mount namespace of its own before each script, or skip the test."""
+    """Return a shell command line that runs `commands` in a new mount namespace before each script.
+
+    Skips the test if mount namespaces are not available.
+    """
     if os.geteuid() != 0 or subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
-        pytest.skip("mounting needs root and unshare(1)")
+        pytest.skip("mounting requires root and unshare(1)")
     return "unshare", "-m", "sh", "-c", f'mount --make-rprivate /; {commands}; exec {then} "$@"', "sh"
 
 
 class ShellWithLogin(LocalShell):
-    """This machine's shell, as if there were a way to it."""
+    """A local shell that reports an SSH login command, as a remote shell does."""
 
     login = "ssh cp1"
 
 
 class NodeOfFiles:
-    """A node made of files and of stand-ins for what answers on a real one."""
+    """A node whose files are in `directory`.
+
+    `program` is the command line of the node's shell. In its arguments, `BIN` is replaced with the directory of stubs.
+    """
 
     def __init__(self, directory: Path, *program: str) -> None:
         self.directory = directory
@@ -47,7 +53,7 @@ class NodeOfFiles:
         self._program = program
         self.shell = ShellWithLogin
         self.data_inside = "/var/lib/etcd-of-files"
-        """The data directory in etcd's container. Other tests run a real etcd on /var/lib/etcd, which would be found."""
+        """The data directory in the container. /var/lib/etcd would match the real etcd processes of other tests."""
         self.bin.mkdir()
         self.manifests.mkdir(parents=True)
         self.answers("systemctl", "echo LoadState=loaded; echo ActiveState=active; echo NRestarts=0")
@@ -58,7 +64,7 @@ class NodeOfFiles:
         )
 
     def answers(self, name: str, script: str) -> None:
-        """Let a program of this node be this script."""
+        """Replace a program on this node with a shell script."""
         path = self.bin / name
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
@@ -86,21 +92,21 @@ class NodeOfFiles:
         self.data.chmod(0o750)
 
     def node(self) -> ShellNode:
-        """Return the node as the doctor and a recovery have it."""
-        shell, settings = self._shell(), StaticPodSection(manifests_dir=str(self.manifests))
-        return ShellNode(shell, lambda visit: StaticPodService(visit, settings))
+        """Return the adapter for a node that runs etcd as a static pod."""
+        settings = StaticPodSection(manifests_dir=str(self.manifests))
+        return ShellNode(self._shell(), lambda session: StaticPodService(session, settings))
 
     def examine(self, *, reads_log: bool = False, deadline: float = 20.0) -> NodeReport:
         return self.node().examine(deadline=deadline)
 
     def unit_node(self) -> ShellNode:
-        """Return the same where systemd runs etcd."""
-        shell, settings = self._shell(), SystemdSection(drop_ins=str(self.directory / "units"))
-        return ShellNode(shell, lambda visit: SystemdService(visit, settings))
+        """Return the adapter for a node that runs etcd as a systemd unit."""
+        settings = SystemdSection(drop_ins=str(self.directory / "units"))
+        return ShellNode(self._shell(), lambda session: SystemdService(session, settings))
 
     def examine_unit(self) -> NodeReport:
         return self.unit_node().examine(deadline=20)
 
     def _shell(self) -> ShellWithLogin:
-        program = tuple(word.replace("BIN", str(self.bin)) for word in self._program)
+        program = tuple(arg.replace("BIN", str(self.bin)) for arg in self._program)
         return self.shell("cp1", location="here", cancellation=CancellationSwitch(), program=program)

@@ -1,7 +1,6 @@
-"""A server on loopback that answers as a bent member would: wrong pages, wrong clock, wrong TLS, one byte a second.
+"""An HTTP server on loopback that simulates a faulty member, such as one with invalid responses or a skewed clock.
 
-It reads one request after the other from each connection and passes its path to `answer`, which returns the raw bytes
-to send, or None to fall silent. With a context it speaks TLS.
+The handler receives the path of each request. It returns the raw bytes to send, or None to send no response.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ Answer = Callable[[str], bytes | None]
 
 
 class PageServer(contextlib.ExitStack):
-    """`with PageServer(answer) as server:` serves at `server.url` until the block ends."""
+    """A context manager that serves at `url`, with TLS if `tls` is set."""
 
     def __init__(self, answer: Answer, *, tls: ssl.SSLContext | None = None) -> None:
         super().__init__()
@@ -36,7 +35,10 @@ class PageServer(contextlib.ExitStack):
 def response(
     body: bytes | str, *, status: int = 200, skew_seconds: float = 0.0, date: str | None = "", headers: str = ""
 ) -> bytes:
-    """Return a response; `skew_seconds` moves its Date, `date` replaces it, None leaves it out."""
+    """Return a raw HTTP response.
+
+    `skew_seconds` shifts the Date header, `date` replaces it, and `date=None` omits it.
+    """
     payload = body.encode() if isinstance(body, str) else body
     now = format_datetime(datetime.now(UTC) + timedelta(seconds=skew_seconds), usegmt=True)
     lines = [f"HTTP/1.1 {status} Word", f"Content-Length: {len(payload)}"]

@@ -1,7 +1,7 @@
-"""An S3 server in this process, in memory and on loopback, with the habits of stores that cannot be had here.
+"""An in-memory S3 server on loopback that simulates the quirks of providers that cannot run locally.
 
-It does what etcd-dr asks of a store and checks no signatures. A habit is a function that sees a request first, and may
-answer it; each says whose habit it is. What it was asked is kept in `requests`.
+It implements the operations that etcd-dr uses, records them in `requests`, and does not verify signatures. A quirk is a
+function that receives each request first. It returns a response, or None to let the server handle the request.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from xml.sax.saxutils import escape
 from fakes.etcd_section import authority_in
 
 BUCKET = "backups"
-_TIME = "%Y-%m-%dT%H:%M:%S.000Z"
+_TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.000Z"
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """One request. `key` is empty for the bucket itself; names of headers are lower case."""
+    """An S3 request. `key` is empty for bucket operations, and header names are lowercase."""
 
     method: str
     host: str
@@ -54,215 +54,223 @@ class Answer:
 
 
 def refusal(status: int, code: str, message: str) -> Answer:
-    """Return an error as S3 words it."""
+    """Return an S3 error response."""
     return Answer(status, f"<Error><Code>{code}</Code><Message>{escape(message)}</Message></Error>".encode())
 
 
 Habit = Callable[[Asked], Answer | None]
 
 
-def refuses(is_meant: Callable[[Asked], bool], status: int = 403, code: str = "AccessDenied", text: str = "") -> Habit:
-    """Return the habit of refusing some requests."""
-    return lambda asked: refusal(status, code, text or "Access Denied") if is_meant(asked) else None
+def refuses(predicate: Callable[[Asked], bool], status: int = 403, code: str = "AccessDenied", text: str = "") -> Habit:
+    """Return a quirk that rejects the requests that match a predicate."""
+    return lambda request: refusal(status, code, text or "Access Denied") if predicate(request) else None
 
 
-def refuses_checksum_headers(asked: Asked) -> Answer | None:
-    """Backblaze B2."""
-    found = next((name for name in asked.headers if name.startswith(("x-amz-checksum", "x-amz-sdk-checksum"))), None)
-    text = f"Unsupported header '{found}' received for this API call."
-    return refusal(400, "InvalidArgument", text) if found else None
+def refuses_checksum_headers(request: Asked) -> Answer | None:
+    """Simulate Backblaze B2."""
+    header = next((name for name in request.headers if name.startswith(("x-amz-checksum", "x-amz-sdk-checksum"))), None)
+    text = f"Unsupported header '{header}' received for this API call."
+    return refusal(400, "InvalidArgument", text) if header else None
 
 
-def refuses_checksums_in_part_lists(asked: Asked) -> Answer | None:
-    """Google Cloud Storage."""
+def refuses_checksums_in_part_lists(request: Asked) -> Answer | None:
+    """Simulate Google Cloud Storage."""
     text = "The XML in your CompleteMultipartUpload request is malformed."
-    is_refused = asked.method == "POST" and b"<Checksum" in asked.body
-    return refusal(400, "MalformedCompleteMultipartUploadRequest", text) if is_refused else None
+    is_rejected = request.method == "POST" and b"<Checksum" in request.body
+    return refusal(400, "MalformedCompleteMultipartUploadRequest", text) if is_rejected else None
 
 
-def has_no_list_of_uploads(asked: Asked) -> Answer | None:
-    """Small servers, and gateways before other kinds of storage."""
-    is_asked = asked.method == "GET" and "uploads" in asked.query
-    return refusal(501, "NotImplemented", "ListMultipartUploads is not implemented") if is_asked else None
+def has_no_list_of_uploads(request: Asked) -> Answer | None:
+    """Simulate a minimal S3 server, or a gateway to another kind of storage."""
+    matches = request.method == "GET" and "uploads" in request.query
+    return refusal(501, "NotImplemented", "ListMultipartUploads is not implemented") if matches else None
 
 
-def denies_list_of_uploads(asked: Asked) -> Answer | None:
-    """AWS without s3:ListBucketMultipartUploads, which many published policies leave out."""
-    is_asked = asked.method == "GET" and "uploads" in asked.query
-    return refusal(403, "AccessDenied", "Access Denied") if is_asked else None
+def denies_list_of_uploads(request: Asked) -> Answer | None:
+    """Simulate AWS without s3:ListBucketMultipartUploads, which many published policies omit."""
+    matches = request.method == "GET" and "uploads" in request.query
+    return refusal(403, "AccessDenied", "Access Denied") if matches else None
 
 
-def answers_with_objects(asked: Asked) -> Answer | None:
-    """A server that overlooks `?uploads` and lists the first thousand objects."""
-    is_asked = asked.method == "GET" and "uploads" in asked.query
-    return Answer(200, b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>") if is_asked else None
+def answers_with_objects(request: Asked) -> Answer | None:
+    """Simulate a server that ignores `?uploads` and lists the first 1,000 objects instead."""
+    matches = request.method == "GET" and "uploads" in request.query
+    return Answer(200, b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>") if matches else None
 
 
-def refuses_conditions_on_parts(asked: Asked) -> Answer | None:
-    """Takes `If-None-Match` with a whole object, and not where an upload in parts is completed."""
+def refuses_conditions_on_parts(request: Asked) -> Answer | None:
+    """Simulate a server that supports `If-None-Match` for PutObject, but not for CompleteMultipartUpload."""
     text = "A header you provided implies functionality that is not implemented"
-    is_refused = asked.method == "POST" and "if-none-match" in asked.headers
-    return refusal(501, "NotImplemented", text) if is_refused else None
+    is_rejected = request.method == "POST" and "if-none-match" in request.headers
+    return refusal(501, "NotImplemented", text) if is_rejected else None
 
 
-def wants_bucket_in_host(asked: Asked) -> Answer | None:
-    """Alibaba Cloud OSS; Tencent and Huawei say the same in other words."""
+def wants_bucket_in_host(request: Asked) -> Answer | None:
+    """Simulate Alibaba Cloud OSS. Tencent and Huawei have the same requirement, with different messages."""
     text = "Please use virtual hosted style to access."
-    return None if asked.is_host_style else refusal(403, "SecondLevelDomainForbidden", text)
+    return None if request.is_host_style else refusal(403, "SecondLevelDomainForbidden", text)
 
 
-def wants_encryption_header(asked: Asked) -> Answer | None:
-    """AWS with a bucket policy that denies uploads without `x-amz-server-side-encryption`."""
-    is_new = (asked.method == "PUT" and "partNumber" not in asked.query) or "uploads" in asked.query
-    is_denied = is_new and "x-amz-server-side-encryption" not in asked.headers
+def wants_encryption_header(request: Asked) -> Answer | None:
+    """Simulate an AWS bucket policy that denies uploads without `x-amz-server-side-encryption`."""
+    is_new = (request.method == "PUT" and "partNumber" not in request.query) or "uploads" in request.query
+    is_denied = is_new and "x-amz-server-side-encryption" not in request.headers
     return refusal(403, "AccessDenied", "with an explicit deny in a resource-based policy") if is_denied else None
 
 
-def blocks_customer_keys(asked: Asked) -> Answer | None:
-    """AWS since April 2026, unless the bucket allows SSE-C."""
-    is_new = asked.method in {"PUT", "POST"} and "x-amz-server-side-encryption-customer-algorithm" in asked.headers
+def blocks_customer_keys(request: Asked) -> Answer | None:
+    """Simulate AWS, which has blocked SSE-C by default since April 2026."""
+    is_new = request.method in {"PUT", "POST"} and "x-amz-server-side-encryption-customer-algorithm" in request.headers
     return refusal(403, "AccessDenied", "Access Denied") if is_new else None
 
 
-def knows_no_region_of_aws(asked: Asked) -> Answer | None:
-    """Cloudflare R2, which takes `auto`, `us-east-1` and names of its own."""
-    is_known = "/us-east-1/s3/" in asked.headers.get("authorization", "")
+def knows_no_region_of_aws(request: Asked) -> Answer | None:
+    """Simulate Cloudflare R2, which accepts only `auto`, `us-east-1` and its own region names."""
+    is_known = "/us-east-1/s3/" in request.headers.get("authorization", "")
     return None if is_known else refusal(400, "InvalidRegionName", "The region name 'eu-central-1' is not valid.")
 
 
 def keeps_versions(*rules: str, status: str = "Enabled") -> Habit:
-    """Return the habit of a bucket with versions, as all of Backblaze B2 are. `rules`: of its lifecycle, as XML."""
+    """Return a quirk that reports a versioned bucket, as Backblaze B2 always does. `rules` are lifecycle rules in XML.
 
-    def habit(asked: Asked) -> Answer | None:
-        if asked.method == "GET" and "versioning" in asked.query:
-            return _document("VersioningConfiguration", f"<Status>{status}</Status>")
-        if asked.method == "GET" and "lifecycle" in asked.query:
+    This only reports the settings. To store object versions, use real/peers/s3_versions.py.
+    """
+
+    def quirk(request: Asked) -> Answer | None:
+        if request.method == "GET" and "versioning" in request.query:
+            return _xml_response("VersioningConfiguration", f"<Status>{status}</Status>")
+        if request.method == "GET" and "lifecycle" in request.query:
             missing = refusal(404, "NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist")
-            found = _document("LifecycleConfiguration", *(f"<Rule>{rule}</Rule>" for rule in rules))
-            return found if rules else missing
+            configuration = _xml_response("LifecycleConfiguration", *(f"<Rule>{rule}</Rule>" for rule in rules))
+            return configuration if rules else missing
         return None
 
-    return habit
+    return quirk
 
 
-def deletes_no_versions(asked: Asked) -> Answer | None:
-    """AWS with versions, and a policy without s3:DeleteObjectVersion."""
-    is_asked = asked.method == "DELETE" and "versionId" in asked.query
-    return refusal(403, "AccessDenied", "Access Denied") if is_asked else None
+def deletes_no_versions(request: Asked) -> Answer | None:
+    """Simulate a versioned AWS bucket with a policy that omits s3:DeleteObjectVersion."""
+    matches = request.method == "DELETE" and "versionId" in request.query
+    return refusal(403, "AccessDenied", "Access Denied") if matches else None
 
 
 def locks_by_rule(server: ParticularS3, *, prefix: str = "") -> Habit:
-    """Return the habit of Cloudflare R2 with a bucket lock: what is there stays, whatever the request's condition."""
+    """Return a quirk that simulates a Cloudflare R2 bucket lock, which takes precedence over request conditions."""
 
-    def is_locked(asked: Asked) -> bool:
-        changes = asked.method in {"PUT", "DELETE"} and "uploadId" not in asked.query
-        return changes and asked.key in server.objects and asked.key.startswith(prefix)
+    def is_locked(request: Asked) -> bool:
+        is_write = request.method in {"PUT", "DELETE"} and "uploadId" not in request.query
+        return is_write and request.key in server.objects and request.key.startswith(prefix)
 
     return refuses(is_locked, 403, "ObjectLockedByBucketPolicy", "The object is locked by the bucket policy.")
 
 
 class ParticularS3:
-    """Has one bucket, `backups`, whose objects are in `objects` with what they were made with."""
+    """A server with one bucket, `backups`. `objects` maps each key to its body and its upload headers."""
 
-    def __init__(self, *habits: Habit) -> None:
-        self.habits = list(habits)
+    def __init__(self, *quirks: Habit) -> None:
+        self.habits = list(quirks)
         self.requests: list[Asked] = []
         self.objects: dict[str, tuple[bytes, Mapping[str, str]]] = {}
         self.uploads: dict[str, tuple[Asked, dict[int, bytes]]] = {}
         self.heeds_conditions_on_parts = True
-        """Whether completing an upload in parts heeds `If-None-Match`; putting a whole object always does."""
+        """Whether CompleteMultipartUpload honors `If-None-Match`. PutObject always does."""
         self.names_versions = False
-        """Whether a put is answered with the version that it made."""
+        """Whether PutObject responses include a version ID."""
         self._mutex = threading.Lock()
 
-    def answer(self, asked: Asked) -> Answer:
+    def answer(self, request: Asked) -> Answer:
         with self._mutex:
-            self.requests.append(asked)
-        for habit in self.habits:
-            answer = habit(asked)
-            if answer is not None:
-                return answer
+            self.requests.append(request)
+        for quirk in self.habits:
+            response = quirk(request)
+            if response is not None:
+                return response
         with self._mutex:
-            if not asked.key:
-                return self._about_bucket(asked)
-            return self._about_upload(asked) if {"uploads", "uploadId"} & asked.query.keys() else self._about(asked)
+            if not request.key:
+                return self._about_bucket(request)
+            return (
+                self._about_upload(request) if {"uploads", "uploadId"} & request.query.keys() else self._about(request)
+            )
 
-    def _about_bucket(self, asked: Asked) -> Answer:
-        if "uploads" in asked.query:
-            entry = f"<Initiated>{time.strftime(_TIME, time.gmtime())}</Initiated>"
+    def _about_bucket(self, request: Asked) -> Answer:
+        if "uploads" in request.query:
+            initiated = f"<Initiated>{time.strftime(_TIME_FORMAT, time.gmtime())}</Initiated>"
             entries = [
-                f"<Upload><Key>{escape(begun.key)}</Key><UploadId>{name}</UploadId>{entry}</Upload>"
-                for name, (begun, _) in self.uploads.items()
+                f"<Upload><Key>{escape(create_request.key)}</Key><UploadId>{name}</UploadId>{initiated}</Upload>"
+                for name, (create_request, _) in self.uploads.items()
             ]
-            return _document("ListMultipartUploadsResult", *entries)
-        if "object-lock" in asked.query:
-            return refusal(404, "ObjectLockConfigurationNotFoundError", "there is none")
-        prefix, delimiter = asked.query.get("prefix", ""), asked.query.get("delimiter", "\0")
-        found = [key for key in sorted(self.objects) if key.startswith(prefix)]
-        names = {key: key[len(prefix) :].partition(delimiter) for key in found}
-        about = f"<LastModified>{time.strftime(_TIME, time.gmtime())}</LastModified>"
+            return _xml_response("ListMultipartUploadsResult", *entries)
+        if "object-lock" in request.query:
+            return refusal(404, "ObjectLockConfigurationNotFoundError", "Object Lock configuration does not exist")
+        prefix = request.query.get("prefix", "")
+        delimiter = request.query.get("delimiter", "\0")
+        keys = [key for key in sorted(self.objects) if key.startswith(prefix)]
+        names = {key: key[len(prefix) :].partition(delimiter) for key in keys}
+        last_modified = f"<LastModified>{time.strftime(_TIME_FORMAT, time.gmtime())}</LastModified>"
         contents = [
-            f"<Contents><Key>{quote(key)}</Key><Size>{len(self.objects[key][0])}</Size>{about}</Contents>"
+            f"<Contents><Key>{quote(key)}</Key><Size>{len(self.objects[key][0])}</Size>{last_modified}</Contents>"
             for key, (_, slash, _) in names.items()
             if not slash
         ]
         folders = sorted({f"{prefix}{name}/" for name, slash, _ in names.values() if slash})
         prefixes = [f"<CommonPrefixes><Prefix>{quote(name)}</Prefix></CommonPrefixes>" for name in folders]
-        return _document("ListBucketResult", "<EncodingType>url</EncodingType>", *contents, *prefixes)
+        return _xml_response("ListBucketResult", "<EncodingType>url</EncodingType>", *contents, *prefixes)
 
-    def _about_upload(self, asked: Asked) -> Answer:
-        if "uploads" in asked.query:
+    def _about_upload(self, request: Asked) -> Answer:
+        if "uploads" in request.query:
             name = f"upload-{len(self.requests)}"
-            self.uploads[name] = asked, {}
-            return _document("InitiateMultipartUploadResult", f"<UploadId>{name}</UploadId>")
-        name = asked.query["uploadId"]
+            self.uploads[name] = request, {}
+            return _xml_response("InitiateMultipartUploadResult", f"<UploadId>{name}</UploadId>")
+        name = request.query["uploadId"]
         if name not in self.uploads:
             return refusal(404, "NoSuchUpload", "The specified upload does not exist.")
-        begun, parts = self.uploads[name]
-        if asked.method == "PUT":
-            parts[int(asked.query["partNumber"])] = asked.body
-            return Answer(200, headers={"ETag": _etag(asked.body)})
-        if asked.method == "POST" and self.heeds_conditions_on_parts and self._is_taken(asked):
-            return _TAKEN
+        create_request, parts = self.uploads[name]
+        if request.method == "PUT":
+            parts[int(request.query["partNumber"])] = request.body
+            return Answer(200, headers={"ETag": _etag(request.body)})
+        if request.method == "POST" and self.heeds_conditions_on_parts and self._is_taken(request):
+            return _PRECONDITION_FAILED
         del self.uploads[name]
-        if asked.method == "DELETE":
+        if request.method == "DELETE":
             return Answer(204)
-        self.objects[asked.key] = b"".join(parts[number] for number in sorted(parts)), begun.headers
-        return _document("CompleteMultipartUploadResult")
+        self.objects[request.key] = b"".join(parts[number] for number in sorted(parts)), create_request.headers
+        return _xml_response("CompleteMultipartUploadResult")
 
-    def _about(self, asked: Asked) -> Answer:
-        if asked.method == "DELETE":
-            self.objects.pop(asked.key, None)
+    def _about(self, request: Asked) -> Answer:
+        if request.method == "DELETE":
+            self.objects.pop(request.key, None)
             return Answer(204)
-        if asked.method == "PUT":
-            if self._is_taken(asked):
-                return _TAKEN
-            self.objects[asked.key] = asked.body, asked.headers
+        if request.method == "PUT":
+            if self._is_taken(request):
+                return _PRECONDITION_FAILED
+            self.objects[request.key] = request.body, request.headers
             version = {"x-amz-version-id": f"v{len(self.requests)}"} if self.names_versions else {}
-            return Answer(200, headers={"ETag": _etag(asked.body), **version})
-        if asked.key not in self.objects:
+            return Answer(200, headers={"ETag": _etag(request.body), **version})
+        if request.key not in self.objects:
             return refusal(404, "NoSuchKey", "The specified key does not exist.")
-        body, made_with = self.objects[asked.key]
-        metadata = {name: value for name, value in made_with.items() if name.startswith("x-amz-meta-")}
+        body, upload_headers = self.objects[request.key]
+        metadata = {name: value for name, value in upload_headers.items() if name.startswith("x-amz-meta-")}
         return Answer(200, body, {"ETag": _etag(body), "Last-Modified": formatdate(usegmt=True), **metadata})
 
-    def _is_taken(self, asked: Asked) -> bool:
-        return "if-none-match" in asked.headers and asked.key in self.objects
+    def _is_taken(self, request: Asked) -> bool:
+        return "if-none-match" in request.headers and request.key in self.objects
 
 
-_TAKEN = refusal(412, "PreconditionFailed", "At least one of the pre-conditions you specified did not hold")
+_PRECONDITION_FAILED = refusal(
+    412, "PreconditionFailed", "At least one of the pre-conditions you specified did not hold"
+)
 
 
 def _etag(body: bytes) -> str:
     return f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"'
 
 
-def _document(name: str, *elements: str) -> Answer:
+def _xml_response(name: str, *elements: str) -> Answer:
     return Answer(200, f"<{name}><IsTruncated>false</IsTruncated>{''.join(elements)}</{name}>".encode())
 
 
 def server_tls(directory: Path) -> tuple[ssl.SSLContext, Path]:
-    """Return what `serving` needs to speak TLS, and the CA that signed it."""
+    """Return a TLS context for the server, and the path of its CA certificate."""
     tls = authority_in(directory).issue("store")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tls.certificate, tls.key)
@@ -271,7 +279,7 @@ def server_tls(directory: Path) -> tuple[ssl.SSLContext, Path]:
 
 @contextmanager
 def serving(store: ParticularS3, *, tls: ssl.SSLContext | None = None) -> Iterator[int]:
-    """Serve the store on loopback, and lend its port."""
+    """Serve the store on loopback, and yield its port."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
@@ -286,19 +294,19 @@ def serving(store: ParticularS3, *, tls: ssl.SSLContext | None = None) -> Iterat
             host = url.netloc or headers["host"]
             query = dict(parse_qsl(url.query, keep_blank_values=True))
             body = self.rfile.read(int(headers.get("content-length", 0)))
-            answer = store.answer(Asked(self.command, host, url.path, query, headers, body))
-            self.send_response_only(answer.status)
-            for name, value in {"Date": formatdate(usegmt=True), **answer.headers}.items():
+            response = store.answer(Asked(self.command, host, url.path, query, headers, body))
+            self.send_response_only(response.status)
+            for name, value in {"Date": formatdate(usegmt=True), **response.headers}.items():
                 self.send_header(name, value)
-            self.send_header("Content-Length", str(len(answer.body)))
+            self.send_header("Content-Length", str(len(response.body)))
             self.end_headers()
-            self.wfile.write(b"" if self.command == "HEAD" else answer.body)
+            self.wfile.write(b"" if self.command == "HEAD" else response.body)
 
     class Server(ThreadingHTTPServer):
         daemon_threads = True
 
         def handle_error(self, request: object, client_address: object) -> None:
-            """A client that goes away is what some tests are about."""
+            """Ignore errors, because some tests disconnect the client on purpose."""
 
     with Server(("127.0.0.1", 0), Handler) as server:
         if tls is not None:

@@ -1,4 +1,4 @@
-"""A program that serves beside the tests: started on free ports, waited for, and killed at the end."""
+"""The base class for test servers that run as child processes on free ports."""
 
 from __future__ import annotations
 
@@ -13,13 +13,14 @@ from etcd_dr.adapters.programs import log_tail, start_child
 
 
 class ServerEndedEarly(Exception):
-    """The process ended or did not get ready; the text has the end of its log."""
+    """The server exited or did not become ready. The message includes the end of its log."""
 
 
 class Server:
-    """Heirs say how it starts and when it is ready; `kill` and `start` may be repeated.
+    """A context manager for a server process. Subclasses implement `command_line` and `is_ready`.
 
-    Ports are chosen anew while the first start fails, because another program may take them first, and kept afterwards.
+    If the first start fails, it is repeated with new ports, because another process may have taken them. After that,
+    `kill` and `start` restart the server on the same ports.
     """
 
     def __init__(self, directory: Path, log: str = "server.log") -> None:
@@ -30,7 +31,7 @@ class Server:
         self._process: subprocess.Popen[bytes] | None = None
 
     def choose_ports(self) -> None:
-        """Set `port` and whatever else the server listens on to ports that are free now."""
+        """Assign free ports. Override this if the server listens on more than one port."""
         [self.port] = free_ports(1)
 
     def command_line(self) -> list[str | Path]:
@@ -43,14 +44,14 @@ class Server:
         raise NotImplementedError
 
     def __enter__(self) -> Self:
-        for is_last in (False, False, True):
+        for is_last_attempt in (False, False, True):
             self.choose_ports()
             try:
                 self.start()
                 break
             except BaseException as error:
                 self.kill()
-                if is_last or not isinstance(error, ServerEndedEarly):
+                if is_last_attempt or not isinstance(error, ServerEndedEarly):
                     raise
         return self
 
@@ -58,13 +59,13 @@ class Server:
         self.kill()
 
     def start(self) -> None:
-        """Start on the ports chosen before, and return once it is ready. No-op while it runs."""
+        """Start the server on the assigned ports, and wait until it is ready. Do nothing if it is running."""
         if self._process is None or self._process.poll() is not None:
             self._process = start_child(self.command_line(), log=self.log, environ=self.environ())
             wait_until(self.is_ready, process=self._process, log=self.log, deadline_seconds=120)
 
     def kill(self) -> None:
-        """End the process as a power cut would, paused or not, and wait for it."""
+        """Send SIGKILL, which also works on a paused process, and wait for the process to exit."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -73,7 +74,7 @@ class Server:
 def wait_until(
     is_ready: Callable[[], bool], *, process: subprocess.Popen[bytes], log: Path, deadline_seconds: float
 ) -> None:
-    """Return when the server is ready; raise ServerEndedEarly when it ends first or the deadline passes."""
+    """Wait until the server is ready. Raises ServerStartError if it exits or the deadline expires."""
     deadline = time.monotonic() + deadline_seconds
     while not is_ready():
         try:
@@ -82,5 +83,5 @@ def wait_until(
             if time.monotonic() < deadline:
                 continue
             status = None
-        ending = f"ended with status {status}" if status is not None else f"not ready within {deadline_seconds:g} s"
-        raise ServerEndedEarly(f"{ending}\n{log_tail(log)}")
+        reason = f"exited with status {status}" if status is not None else f"not ready within {deadline_seconds:g} s"
+        raise ServerEndedEarly(f"{reason}\n{log_tail(log)}")

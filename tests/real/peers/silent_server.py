@@ -1,4 +1,4 @@
-"""A port that takes connections and never says a word: a server that hangs, or a firewall that swallows the answers."""
+"""Simulates a server that hangs, or a firewall that drops responses."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ from contextlib import contextmanager
 
 @contextmanager
 def silent_port() -> Iterator[int]:
-    """Lend such a port on loopback; the kernel completes the handshakes."""
-    with socket.create_server(("127.0.0.1", 0), backlog=64) as held:
-        yield held.getsockname()[1]
+    """Yield a loopback port on which the kernel completes TCP handshakes, but nothing responds."""
+    with socket.create_server(("127.0.0.1", 0), backlog=64) as listener:
+        yield listener.getsockname()[1]

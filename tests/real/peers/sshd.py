@@ -1,8 +1,8 @@
-"""A real OpenSSH server on loopback: keys of its own, one login, and what a node needs on its PATH.
+"""Runs a real OpenSSH server on loopback, with generated keys, one user and a configurable environment.
 
-- sshd run by root wants a user `sshd` and /run/sshd. Both are made in a mount namespace of its own (unshare(1)), so
-  the machine stays as it is.
-- The processes that serve connections outlive a killed listener; `cut` ends them all, as a power cut would.
+- When run as root, sshd requires the user `sshd` and /run/sshd. Both are created in a private mount namespace
+  (unshare(1)), so the host is not modified.
+- Session processes outlive a killed listener. `power_off` kills them too.
 """
 
 from __future__ import annotations
@@ -42,38 +42,38 @@ exec "$@"
 
 @dataclass(frozen=True, slots=True)
 class SshdProgram:
-    """The server program and where libraries are that this machine may lack."""
+    """The sshd binary, and an optional directory of shared libraries that it requires."""
 
     path: Path
     libraries: Path | None
 
 
 def find_sshd(environ: Mapping[str, str]) -> SshdProgram | None:
-    """Return the one that `make tools` fetched, else the machine's, None where there is none."""
+    """Return the sshd from `make tools` or from the system, or None if neither is installed."""
     tools = Path(environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
     if (tools / "bin" / "sshd").is_file():
         return SshdProgram(tools / "bin" / "sshd", tools / "lib")
-    found = shutil.which("sshd", path=f"{environ.get('PATH', '')}:/usr/sbin:/sbin")
-    return SshdProgram(Path(found), None) if found else None
+    path = shutil.which("sshd", path=f"{environ.get('PATH', '')}:/usr/sbin:/sbin")
+    return SshdProgram(Path(path), None) if path else None
 
 
 def why_not(environ: Mapping[str, str]) -> str:
-    """Say why sshd cannot run here, empty where it can."""
+    """Return the reason why sshd cannot run on this machine, or an empty string if it can."""
     if find_sshd(environ) is None:
-        return "no sshd at hand: run `make tools`, or install openssh-server"
+        return "sshd is not installed. Run `make tools`, or install openssh-server"
     if shutil.which("ssh") is None or shutil.which("ssh-keygen") is None:
-        return "no ssh client at hand: install openssh-client"
+        return "the ssh client is not installed. Install openssh-client"
     if os.geteuid() != 0:
-        return "the nodes' directories are mounted, which only root may do"
+        return "mounting the nodes' directories requires root"
     if subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
-        return "sshd as root needs unshare(1), which this container forbids"
+        return "running sshd as root requires unshare(1), which this container does not allow"
     return ""
 
 
 class Sshd(Server):
-    """One server; `start`, `cut` and `start` again keep its port and keys. `environment` is what logins see.
+    """An SSH server that keeps its port and keys across restarts. `environment` is set in every session.
 
-    `greeting`, one line, comes before the output of every command, as an `echo` in ~/.bashrc does.
+    `greeting` is a line that is printed before the output of every command, like an `echo` in ~/.bashrc.
     """
 
     def __init__(
@@ -101,14 +101,14 @@ class Sshd(Server):
         self.authorize(self.identity)
 
     def authorize(self, identity: Path) -> None:
-        """Let this key log in, and no other."""
+        """Make this key the only authorized key."""
         self.authorized.write_text(identity.with_name(identity.name + ".pub").read_text())
         self.authorized.chmod(0o600)
 
     def command_line(self) -> list[str | Path]:
         command: list[str | Path] = [self._program.path, "-D", "-e", "-f", self.directory / "sshd_config"]
         if os.geteuid() == 0:
-            mounts = [word for pair in self._mounts.items() for word in pair]
+            mounts = [path for pair in self._mounts.items() for path in pair]
             command = ["unshare", "-m", "sh", "-c", _IN_NAMESPACE, "sh", self.directory, *mounts, "--", *command]
         return command
 
@@ -117,15 +117,15 @@ class Sshd(Server):
         return {"PATH": os.environ.get("PATH", ""), **libraries}
 
     def cut(self) -> None:
-        """End the server and everything that it serves, at once."""
+        """Kill the server and all its sessions."""
         if self._process is None:
             return
         with contextlib.suppress(psutil.NoSuchProcess):
             server = psutil.Process(self._process.pid)
-            server.suspend()  # it must not let somebody in between the look and the end
-            everything = server.children(recursive=True)
+            server.suspend()  # prevents new sessions between listing the children and killing them
+            processes = server.children(recursive=True)
             self._process.kill()
-            for process in everything:
+            for process in processes:
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.kill()
         self._process.wait()
@@ -133,7 +133,7 @@ class Sshd(Server):
     kill = cut
 
     def cut_connections(self) -> None:
-        """End what serves connections and leave the server."""
+        """Kill all sessions, and keep the server running."""
         assert self._process is not None
         for process in psutil.Process(self._process.pid).children(recursive=True):
             with contextlib.suppress(psutil.NoSuchProcess):
@@ -141,16 +141,16 @@ class Sshd(Server):
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
-        """Let the server and everything that it serves stand still: connections are taken and nothing is said."""
+        """Suspend the server and all its sessions. Connections are accepted, but get no response."""
         assert self._process is not None
         server = psutil.Process(self._process.pid)
-        everything = [server, *server.children(recursive=True)]
-        for process in everything:
+        processes = [server, *server.children(recursive=True)]
+        for process in processes:
             process.suspend()
         try:
             yield
         finally:
-            for process in everything:
+            for process in processes:
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.resume()
 
@@ -170,12 +170,12 @@ class Sshd(Server):
             f"KbdInteractiveAuthentication no\nPermitRootLogin yes\nMaxStartups 100\nPrintMotd no\nSetEnv {environment}\n{forced}"
         )
         public = " ".join(self.host_key.with_name("host_key.pub").read_text().split()[:2])
-        known = self.directory / "known_hosts"
-        known.write_text(f"[127.0.0.1]:{self.port} {public}\n")
+        known_hosts = self.directory / "known_hosts"
+        known_hosts.write_text(f"[127.0.0.1]:{self.port} {public}\n")
         self.client_config.write_text(f"Host *\n{self.client_options()}")
 
     def client_options(self) -> str:
-        """Return what a client needs, as lines of an ssh configuration; the address is 127.0.0.1."""
+        """Return the ssh_config lines for connecting to this server on 127.0.0.1."""
         return (
             f"  User {self.user}\n  Port {self.port}\n  IdentityFile {self.identity}\n  IdentitiesOnly yes\n"
             f"  UserKnownHostsFile {self.directory / 'known_hosts'}\n  GlobalKnownHostsFile none\n"
@@ -184,6 +184,6 @@ class Sshd(Server):
 
 
 def make_key(path: Path) -> Path:
-    """Return a new key pair's private file."""
+    """Generate a key pair, and return the path of the private key."""
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", path], check=True, capture_output=True)
     return path

@@ -1,7 +1,7 @@
-"""A TCP proxy on loopback whose connections can be stalled, cut and refused, without a packet filter.
+"""A TCP proxy on loopback that can stall, drop and refuse connections without a packet filter.
 
-It passes bytes and does not look into them, so TLS works through it (certificates name 127.0.0.1). Faults act on
-connections that are open and on those to come; `heal` ends them all. Byte limits count what the server sends.
+The proxy does not inspect the data, so TLS works if the certificate is valid for 127.0.0.1. Faults apply to both open
+and future connections until `heal` is called. Byte limits count the data that the server sends.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ import threading
 from types import TracebackType
 from typing import Self
 
-_CHUNK = 64 * 1024
+_CHUNK_BYTES = 64 * 1024
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class TcpProxy:
-    """Listens at `port` on 127.0.0.1 and passes each connection on to `target_port` there."""
+    """Forwards connections from `port` to `target_port`, both on 127.0.0.1."""
 
     def __init__(self, target_port: int) -> None:
         self._target = ("127.0.0.1", target_port)
@@ -47,11 +47,11 @@ class TcpProxy:
         self.close()
 
     def close(self) -> None:
-        """Cut everything and stop listening; waits for its threads."""
+        """Stop listening, drop all connections, and wait for the threads to exit."""
         self._ends.set()
         self._flows.set()
         with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)  # wakes accept, which close alone does not
+            self._listener.shutdown(socket.SHUT_RDWR)  # unlike close(), this interrupts accept()
         self._listener.close()
         self.cut()
         for thread in self._threads:
@@ -62,12 +62,12 @@ class TcpProxy:
         self._flows.clear()
 
     def stall_after(self, byte_count: int) -> None:
-        """Once this many more bytes have gone to clients, keep every connection open and pass nothing on, either way."""
+        """Stop forwarding in both directions after clients receive `byte_count` more bytes. Connections stay open."""
         with self._lock:
             self._limit = self.bytes_to_client + byte_count
 
     def cut(self) -> None:
-        """Reset every open connection; new ones are served."""
+        """Reset all open connections. New connections are still forwarded."""
         with self._lock:
             opened = set(self._open)
         self._cut(opened)
@@ -79,18 +79,20 @@ class TcpProxy:
         for connection in opened:
             with contextlib.suppress(OSError):
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
-                connection.shutdown(socket.SHUT_RD)  # wakes the pump; the kernel resets once nobody uses the socket
+                # Interrupt recv(). The kernel sends the reset only after no thread uses the socket.
+                connection.shutdown(socket.SHUT_RD)
             connection.close()
 
     def refuse(self) -> None:
-        """Cut, and reset every new connection at once."""
+        """Reset all open connections and every new connection."""
         self._refuses = True
         self.cut()
 
     def heal(self) -> None:
-        """Serve as if nothing had been."""
+        """Clear all faults and resume forwarding."""
         with self._lock:
-            self._refuses, self._limit = False, None
+            self._refuses = False
+            self._limit = None
             self._flows.set()
 
     def _accept(self) -> None:
@@ -106,7 +108,7 @@ class TcpProxy:
                 self._reset(client)
                 continue
             server.settimeout(None)
-            with self._lock:  # a refusal that comes now finds both, or is seen here
+            with self._lock:  # a concurrent `refuse` either resets both sockets or is detected here
                 refused = self._refuses or self._ends.is_set()
                 self._open |= set() if refused else {client, server}
             if refused:
@@ -122,23 +124,24 @@ class TcpProxy:
 
     def _pump(self, source: socket.socket, sink: socket.socket, *, to_client: bool) -> None:
         try:
-            while data := source.recv(_CHUNK):
+            while data := source.recv(_CHUNK_BYTES):
                 self._flows.wait()
                 if self._ends.is_set():
                     return
                 sink.sendall(data)
                 if to_client:
                     self._count(len(data))
-            sink.shutdown(socket.SHUT_WR)  # the other direction may still have something to say
+            sink.shutdown(socket.SHUT_WR)  # the other direction may still have data
         except OSError:
-            self._cut({source, sink})  # a member that was killed resets: that is to be heard on the other side, too
+            self._cut({source, sink})  # propagate the reset, for example from a killed member
 
     def _count(self, byte_count: int) -> None:
         with self._lock:
             self.bytes_to_client += byte_count
             if self._limit is not None and self.bytes_to_client >= self._limit:
                 self._limit = None
-                self._flows.clear()  # in the lock: after a `heal` that comes now it would stand still for good
+                # Hold the lock, or this could undo a concurrent `heal` and stall the proxy permanently.
+                self._flows.clear()
 
     def _reset(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):
