@@ -66,7 +66,7 @@ class SimulatedComponents:
     def elect_leader(self, component: str) -> None:
         path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases"
         self._create_if_missing(path, {"metadata": {"name": component}})
-        spec = {"holderIdentity": f"{component}-of-before", "leaseDurationSeconds": 15}
+        spec = {"holderIdentity": f"{component}-previous", "leaseDurationSeconds": 15}
         self._api.merge(f"{path}/{component}", {"spec": spec})
 
     def make_account(self, name: str) -> None:
@@ -170,7 +170,7 @@ def test_releases_a_leader_lease_only_if_it_is_unchanged(cluster: Cluster) -> No
     """This protects a concurrent recovery, and a leader that is still running."""
     lease = cluster.server.leader_lease("kube-scheduler", deadline=TIMEOUT_SECONDS)
     assert lease is not None
-    assert lease.holder == "kube-scheduler-of-before"
+    assert lease.holder == "kube-scheduler-previous"
 
     assert cluster.server.release_leader_lease(lease, deadline=TIMEOUT_SECONDS)
 

@@ -19,23 +19,23 @@ class Balancer(contextlib.ExitStack):
     def __init__(self, *backends: int | str) -> None:
         super().__init__()
         self.connections = 0
-        self._ways = itertools.cycle(backends)
-        self._open: list[socket.socket] = []
+        self._backends = itertools.cycle(backends)
+        self._sockets: list[socket.socket] = []
         self.callback(self.cut)
-        self.address = f"127.0.0.1:{self.enter_context(listening(self._lead))}"
+        self.address = f"127.0.0.1:{self.enter_context(listening(self._forward))}"
 
     def cut(self) -> None:
         """Drop all open connections. New connections are still forwarded."""
-        connections, self._open = self._open, []
+        connections, self._sockets = self._sockets, []
         for connection in connections:
             with contextlib.suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
 
-    def _lead(self, client: socket.socket) -> None:
+    def _forward(self, client: socket.socket) -> None:
         self.connections += 1
-        if (backend := next(self._ways)) != DOWN:
+        if (backend := next(self._backends)) != DOWN:
             with socket.create_connection(("127.0.0.1", backend)) as server:
-                self._open += (client, server)
+                self._sockets += (client, server)
                 threading.Thread(target=_pipe, args=(client, server), daemon=True).start()
                 _pipe(server, client)
 

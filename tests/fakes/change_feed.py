@@ -46,15 +46,15 @@ class FakeChangeFeed:
     def __init__(self, feeds: FakeChangeFeeds, endpoint: str, since: int | None, deadline: float) -> None:
         self.endpoint = endpoint
         self._cluster = feeds.cluster
-        self._left_out = feeds.left_out
+        self._dropped_revisions = feeds.left_out
         self._member = self._cluster.reach(endpoint, deadline)
-        self._need_leader()
+        self._raise_if_no_leader()
         self.initial_position = self.position(deadline=deadline)
         if since is not None and since > self.initial_position.revision:
             raise self._unavailable("future", since)
         self._is_cancelled = False
-        self._may_lack_first = since is not None
-        self._next = self.initial_position.revision + 1 if since is None else since
+        self._may_skip_first_revision = since is not None
+        self._next_revision = self.initial_position.revision + 1 if since is None else since
 
     def position(self, *, deadline: float) -> ClusterPosition:
         with self._cluster.changed:
@@ -73,37 +73,43 @@ class FakeChangeFeed:
             self._cluster.changed.notify_all()
 
     def __iter__(self) -> Iterator[ReceivedChanges]:
-        if self._next < self._member.compact_revision:
+        if self._next_revision < self._member.compact_revision:
             raise self._unavailable("compacted", self._member.compact_revision)
         while True:
             with self._cluster.changed:
-                self._cluster.changed.wait_for(self._has_news)
+                self._cluster.changed.wait_for(self._should_wake)
                 if self._is_cancelled:
                     raise Cancelled("the watch was canceled", subject=self.endpoint)
-                self._need_leader()
-                changes = self._take()
+                self._raise_if_no_leader()
+                changes = self._next_batch()
             yield changes
 
-    def _has_news(self) -> bool:
-        return self._is_cancelled or not self._cluster.leader_id(self._member) or bool(self._new())
+    def _should_wake(self) -> bool:
+        return self._is_cancelled or not self._cluster.leader_id(self._member) or bool(self._pending_records())
 
-    def _new(self) -> list[Record]:
+    def _pending_records(self) -> list[Record]:
         records = self._cluster.history.records
-        return [record for record in records if record.main >= self._next and record.main not in self._left_out]
+        return [
+            record
+            for record in records
+            if record.main >= self._next_revision and record.main not in self._dropped_revisions
+        ]
 
-    def _take(self) -> ReceivedChanges:
-        pending = self._new()
+    def _next_batch(self) -> ReceivedChanges:
+        pending = self._pending_records()
         revisions = []
         for revision, records in groupby(pending, key=lambda record: record.main):
-            if revision != self._next and not (self._may_lack_first and revision == self._next + 1):
-                raise self._unavailable("missing", self._next)
+            if revision != self._next_revision and not (
+                self._may_skip_first_revision and revision == self._next_revision + 1
+            ):
+                raise self._unavailable("missing", self._next_revision)
             revisions.append([record.event for record in records])
-            self._next = revision + 1
-            self._may_lack_first = False
+            self._next_revision = revision + 1
+            self._may_skip_first_revision = False
         leases = {to_int64(parse_protobuf(record.stored).integers.get(6, 0)) for record in pending}
         return ReceivedChanges(pending[0].main, revisions, leases - {0})
 
-    def _need_leader(self) -> None:
+    def _raise_if_no_leader(self) -> None:
         if not self._cluster.leader_id(self._member):
             raise MemberTimeout(
                 "Watch request failed: etcdserver: no leader", subject=self.endpoint, context={"reason": "no-quorum"}

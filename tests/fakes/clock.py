@@ -20,7 +20,7 @@ class FakeClock:
     def __init__(self, now: datetime = MORNING) -> None:
         self._now = now
         self._monotonic = 1000.0
-        self._moving = threading.Lock()
+        self._lock = threading.Lock()
 
     def now(self) -> datetime:
         return self._now
@@ -29,7 +29,7 @@ class FakeClock:
         return self._monotonic
 
     def advance(self, seconds: float) -> None:
-        with self._moving:
+        with self._lock:
             self._now += timedelta(seconds=seconds)
             self._monotonic += seconds
 

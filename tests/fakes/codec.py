@@ -94,7 +94,7 @@ class FakeDecoder:
             )
         body = b"".join(chunks)
         if "age" in names:
-            body = self._decrypted(body, subject)
+            body = self._decrypt(body, subject)
         if "zstd" in names:
             body = _decompress(body, subject)
         if len(body) > limit_bytes:
@@ -102,7 +102,7 @@ class FakeDecoder:
         if body:
             write(body)
 
-    def _decrypted(self, body: bytes, subject: str) -> bytes:
+    def _decrypt(self, body: bytes, subject: str) -> bytes:
         header, newline, payload = body.partition(b"\n")
         if not header.startswith(_HEADER) or not newline or not payload.endswith(_END):
             raise SnapshotDamaged("the age data is damaged", subject=subject)

@@ -38,7 +38,7 @@ class FakeDataDirectory:
         """Write keys in one transaction, and return its revision. A value of None deletes the key."""
         requests: list[Request] = [delete(key) if value is None else put(key, value) for key, value in operations]
         self.log.add(txn([], requests))
-        self._save()
+        self._write_wal()
         return self.history.transact(list(operations))
 
     def compact(self, revision: int) -> None:
@@ -50,14 +50,14 @@ class FakeDataDirectory:
         buckets = self.history.buckets()
         buckets[b"meta"][b"consistent_index"] = self.log.index.to_bytes(8)
         self.database.write_bytes(BoltFile(buckets).data)
-        self._save()
+        self._write_wal()
 
     def purge(self) -> None:
         self.log_file.unlink()
         self.log = self.log.next(sequence=1)
-        self._save()
+        self._write_wal()
 
-    def _save(self) -> None:
+    def _write_wal(self) -> None:
         self.log_file.write_bytes(self.log.sealed())
 
 

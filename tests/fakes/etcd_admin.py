@@ -46,9 +46,9 @@ class FakeEtcdAdmin(FakeConnection):
 
     def add_learner(self, peer_urls: Sequence[str], *, deadline: float) -> Member:
         self._with_quorum("add_learner", deadline)
-        self._may_be_late("add_learner", lambda: self._add_learner(peer_urls))
+        self._inject_delay("add_learner", lambda: self._add_learner(peer_urls))
         learner = self._add_learner(peer_urls)
-        self._may_be_cut_off("add_learner")
+        self._inject_lost_response("add_learner")
         return Member(learner.id, "", tuple(peer_urls), (), True)
 
     def _add_learner(self, peer_urls: Sequence[str]) -> FakeMember:
@@ -69,10 +69,10 @@ class FakeEtcdAdmin(FakeConnection):
 
     def promote(self, member_id: int, *, deadline: float) -> None:
         if self._with_quorum("promote", deadline).name != self._cluster.leader and self._connector.has_users:
-            raise self._cut_off()
-        self._may_be_late("promote", lambda: self._promote(member_id))
+            raise self._request_timed_out()
+        self._inject_delay("promote", lambda: self._promote(member_id))
         self._promote(member_id)
-        self._may_be_cut_off("promote")
+        self._inject_lost_response("promote")
 
     def _promote(self, member_id: int) -> None:
         member = self._member(member_id)
@@ -84,9 +84,9 @@ class FakeEtcdAdmin(FakeConnection):
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
         self._with_quorum("remove_member", deadline)
-        self._may_be_late("remove_member", lambda: self._remove(member_id))
+        self._inject_delay("remove_member", lambda: self._remove(member_id))
         self._remove(member_id)
-        self._may_be_cut_off("remove_member")
+        self._inject_lost_response("remove_member")
 
     def _remove(self, member_id: int) -> None:
         member = self._member(member_id)
@@ -105,14 +105,14 @@ class FakeEtcdAdmin(FakeConnection):
     def disarm(self, alarm: Alarm, *, deadline: float) -> None:
         self._with_quorum("disarm", deadline)
         self._cluster.raised_alarms = [raised for raised in self._cluster.raised_alarms if raised != alarm]
-        self._may_be_cut_off("disarm")
+        self._inject_lost_response("disarm")
 
     def compact(self, revision: int, *, deadline: float) -> None:
         member = self._with_quorum("compact", deadline)
         if revision > member.revision:
             raise self._unavailable(revision, "future")
         self._cluster.compact(revision)
-        self._may_be_cut_off("compact")
+        self._inject_lost_response("compact")
 
     def defragment(self, *, deadline: float) -> None:
         member = self._serve("defragment", deadline)
@@ -123,7 +123,7 @@ class FakeEtcdAdmin(FakeConnection):
         if any(alarm.kind == "NOSPACE" for alarm in self._cluster.raised_alarms):
             raise self._refused("mvcc: database space exceeded", "no-space")
         revision = self._cluster.commit((key, value))
-        self._may_be_cut_off("put")
+        self._inject_lost_response("put")
         return revision
 
     def get(self, key: bytes, *, deadline: float) -> bytes | None:
@@ -144,13 +144,13 @@ class FakeEtcdAdmin(FakeConnection):
         return True
 
     def count_keys(self, *, revision: int = 0, deadline: float) -> int:
-        return len(self._living("count_keys", revision, deadline))
+        return len(self._live_records("count_keys", revision, deadline))
 
     def sample_keys(self, keys: Sequence[bytes], *, revision: int = 0, deadline: float) -> dict[bytes, bytes]:
-        records = self._living("sample_keys", revision, deadline)
+        records = self._live_records("sample_keys", revision, deadline)
         return {key: records[key].stored for key in keys if key in records}
 
-    def _living(self, call: str, revision: int, deadline: float) -> dict[bytes, Record]:
+    def _live_records(self, call: str, revision: int, deadline: float) -> dict[bytes, Record]:
         if revision > self._serve(call, deadline).revision:
             raise self._unavailable(revision, "future")
         return self._cluster.history.living(revision)
@@ -164,18 +164,18 @@ class FakeEtcdAdmin(FakeConnection):
                 return member
         raise self._refused("member not found", "not-found")
 
-    def _may_be_cut_off(self, call: str) -> None:
+    def _inject_lost_response(self, call: str) -> None:
         if call in self._connector.cut_off:
             self._connector.cut_off.remove(call)
-            raise self._cut_off()
+            raise self._request_timed_out()
 
-    def _may_be_late(self, call: str, apply: Callable[[], object]) -> None:
+    def _inject_delay(self, call: str, apply: Callable[[], object]) -> None:
         """Defer this call if it is marked as delayed. Otherwise, apply any call that was deferred earlier."""
         if call in self._connector.late:
             self._connector.late.remove(call)
             self._connector.under_way[call] = apply
-            raise self._cut_off()
+            raise self._request_timed_out()
         self._connector.under_way.pop(call, lambda: None)()
 
-    def _cut_off(self) -> MemberTimeout:
+    def _request_timed_out(self) -> MemberTimeout:
         return MemberTimeout("etcdserver: request timed out", subject=self.endpoint, context={"reason": "no-quorum"})

@@ -22,7 +22,8 @@ def etcd_section(endpoints: Iterable[str], tls: TlsFiles | None = None, **settin
 
 def authority_in(directory: Path) -> LocalAuthority:
     """Create a CA that is valid for 20 days before and after the real time, which `ssl` uses for validation."""
-    now, margin = datetime.now(UTC), timedelta(days=20)
+    now = datetime.now(UTC)
+    margin = timedelta(days=20)
     return LocalAuthority(directory, valid_from=now - margin, valid_until=now + margin)
 
 

@@ -52,7 +52,7 @@ class FakeKubernetes:
     def __post_init__(self) -> None:
         self.revision = self.since
         for component in ("kube-controller-manager", "kube-scheduler"):
-            self.leads.setdefault(component, LeaderLease(component, f"{component}-of-before", 1))
+            self.leads.setdefault(component, LeaderLease(component, f"{component}-previous", 1))
         for node in self.nodes:
             self.heard.setdefault(node, self.write())
 
@@ -107,13 +107,13 @@ class FakeApiServer:
 
     def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
         self._require_ready("control_plane_problems")
-        unresponsive = self._silent(since)
+        unresponsive = self._nodes_without_heartbeat(since)
         nodes = self._cluster.nodes
         return tuple(f"node {node} is not ready" for node in nodes if not nodes[node] or node in unresponsive)
 
     def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
         self._require_ready("unresponsive_nodes")
-        return self._silent(since)
+        return self._nodes_without_heartbeat(since)
 
     def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
         self._require_ready("unavailable_webhooks")
@@ -121,7 +121,7 @@ class FakeApiServer:
 
     def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
         self._require_ready("advance_trial")
-        return self._try_out(name)
+        return self._next_trial_state(name)
 
     def delete_trial(self, name: str, *, deadline: float) -> None:
         self._require_ready("delete_trial")
@@ -136,10 +136,10 @@ class FakeApiServer:
     def close(self) -> None:
         pass
 
-    def _silent(self, since: int) -> tuple[str, ...]:
+    def _nodes_without_heartbeat(self, since: int) -> tuple[str, ...]:
         return tuple(node for node, revision in self._cluster.heard.items() if revision <= since)
 
-    def _try_out(self, name: str) -> PodTrial:
+    def _next_trial_state(self, name: str) -> PodTrial:
         if self._cluster.refuses:
             raise KubernetesError(self._cluster.refuses, subject=self._url)
         trial = self._cluster.trials.setdefault(name, FakeTrial())

@@ -56,26 +56,26 @@ class FakeLeases:
         self._api = api
 
     def list(self) -> tuple[LeaseRecord, ...]:
-        self._begin()
+        self._inject_faults()
         return tuple(self._api.records.values())
 
     def put(self, record: LeaseRecord) -> LeaseRecord:
-        self._begin()
+        self._inject_faults()
         if record.cluster in self.refused_names:
             raise ApiDenied("an admission policy denied the request", subject=record.cluster)
         stored = self._api.put(record)
         if self.loses_answers:
             self.loses_answers -= 1
-            raise self._silence()
+            raise self._timeout_error()
         return stored
 
-    def _begin(self) -> None:
+    def _inject_faults(self) -> None:
         if self.on_call is not None:
             self.on_call()
         if self.refusal is not None:
             raise self.refusal
         if self.is_cut:
-            raise self._silence()
+            raise self._timeout_error()
 
-    def _silence(self) -> ApiUnreachable:
+    def _timeout_error(self) -> ApiUnreachable:
         return ApiUnreachable("the request timed out", subject="fake api", next_step="Wait.")

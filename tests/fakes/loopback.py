@@ -50,12 +50,12 @@ class Http(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def __init__(self, answer: Callable[[Http], object], connection: socket.socket) -> None:
-        self._answer = answer
+        self._handler = answer
         super().__init__(connection, ("127.0.0.1", 0), None)
 
     def do_GET(self) -> None:
         self.body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-        self._answer(self)
+        self._handler(self)
 
     do_POST = do_PUT = do_PATCH = do_DELETE = do_GET  # noqa: N815 - The names are defined by http.server.
 

@@ -45,38 +45,41 @@ class FakeMemberProbe:
     def __init__(self, cluster: FakeCluster, *, now: Callable[[], datetime] = lambda: MORNING) -> None:
         self._cluster = cluster
         self._now = now
-        self._held: dict[str, threading.Event] = {}
+        self._blocked: dict[str, threading.Event] = {}
         self.clock_offsets: dict[str, float] = {}
         self.metrics: dict[str, MemberMetrics] = {}
         self.flags: dict[str, tuple[str, ...]] = {}
         self.certificates: dict[str, Certificate] = {}
         self.own: ProbeResult[tuple[Certificate, ...]] = ProbeResult(
-            (self._issued(CertificateRole.CLIENT, "/client.crt"), self._issued(CertificateRole.CA, "/ca.crt"))
+            (
+                self._default_certificate(CertificateRole.CLIENT, "/client.crt"),
+                self._default_certificate(CertificateRole.CA, "/ca.crt"),
+            )
         )
         self.names: dict[str, tuple[str, ...]] = {}
         self.calls: list[tuple[str, str]] = []
 
     def hold(self, url: str) -> threading.Event:
         """Block all requests to the URL until the returned event is set."""
-        return self._held.setdefault(url, threading.Event())
+        return self._blocked.setdefault(url, threading.Event())
 
     def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
-        self._called("visit", url)
+        self._record_call("probe_http", url)
         failure = self._failure(url, deadline)
-        certificate = self._shown(url, CertificateRole.SERVER)
+        certificate = self._presented_certificate(url, CertificateRole.SERVER)
         if failure is not None:
             failed: ProbeResult[Any] = ProbeResult.failed(failure)
             return HttpProbe(certificate if failure.code == "etcd.tls" else failed, *[failed] * 6)
-        return self._pages(self._cluster.reach(self._endpoint(url), deadline), certificate)
+        return self._probe_member(self._cluster.reach(self._endpoint(url), deadline), certificate)
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
-        self._called("certificate", url)
+        self._record_call("certificate", url)
         if not url.startswith("https://"):
             return NOT_PROBED if url.startswith("http://") else ProbeResult.failed(_malformed(url))
         failure = self._failure(url, deadline)
         if failure is not None and failure.code != "etcd.tls":
             return ProbeResult.failed(failure)
-        return self._shown(url, role)
+        return self._presented_certificate(url, role)
 
     def addresses(self, url: str) -> tuple[str, ...]:
         return self.names.get(urlsplit(url).hostname or "", ())
@@ -84,7 +87,7 @@ class FakeMemberProbe:
     def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
         return self.own
 
-    def _pages(self, member: FakeMember, certificate: ProbeResult[Certificate]) -> HttpProbe:
+    def _probe_member(self, member: FakeMember, certificate: ProbeResult[Certificate]) -> HttpProbe:
         has_leader = bool(self._cluster.leader_id(member))
         alarms = [alarm.kind for alarm in self._cluster.raised_alarms]
         reason = "" if has_leader else "RAFT NO LEADER"
@@ -126,10 +129,10 @@ class FakeMemberProbe:
             return Failure(error.code, error.message)
         return None
 
-    def _shown(self, url: str, role: CertificateRole) -> ProbeResult[Certificate]:
-        return ProbeResult(self.certificates.get(url) or self._issued(role, url))
+    def _presented_certificate(self, url: str, role: CertificateRole) -> ProbeResult[Certificate]:
+        return ProbeResult(self.certificates.get(url) or self._default_certificate(role, url))
 
-    def _issued(self, role: CertificateRole, source: str) -> Certificate:
+    def _default_certificate(self, role: CertificateRole, source: str) -> Certificate:
         is_ca = role is CertificateRole.CA
         not_before = self._now() - timedelta(days=1)
         return Certificate(
@@ -142,10 +145,10 @@ class FakeMemberProbe:
             source=source,
         )
 
-    def _called(self, method: str, url: str) -> None:
+    def _record_call(self, method: str, url: str) -> None:
         self.calls.append((method, url))
-        if url in self._held:
-            self._held[url].wait(90)
+        if url in self._blocked:
+            self._blocked[url].wait(90)
 
 
 def _malformed(url: str) -> Failure:

@@ -84,7 +84,7 @@ class PodApi(ExitStack):
         self.exec_status = 101
         self.filter_input: Callable[[bytes], bytes] = lambda data: data
         self.on_ping: Callable[[], object] = lambda: None
-        self.url = f"http://127.0.0.1:{self.enter_context(listening(partial(Http, self._answer)))}"
+        self.url = f"http://127.0.0.1:{self.enter_context(listening(partial(Http, self._handle)))}"
 
     def client(self) -> StatefulSetApi:
         api = KubernetesApi(KubernetesLogin(Configuration(host=self.url)), namespace=self.documents.namespace)
@@ -96,7 +96,7 @@ class PodApi(ExitStack):
         (self.programs / name).write_text(f"#!/bin/sh\n{script}\n")
         (self.programs / name).chmod(0o755)
 
-    def _answer(self, request: Http) -> None:
+    def _handle(self, request: Http) -> None:
         path, _, query = request.path.partition("?")
         if len(request.requestline) > 8190:
             request.reply(414, {}, b"<title>414 Request-URI Too Large</title>")

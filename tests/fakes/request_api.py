@@ -43,60 +43,60 @@ class FakeRequestApi:
     kubernetes_events: list[KubernetesEvent] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self._kept: dict[tuple[RequestKind, str], RequestResource] = {}
+        self._requests: dict[tuple[RequestKind, str], RequestResource] = {}
         self._history: list[tuple[RequestKind, RequestChange]] = []
         self._versions = count(1)
         self._uids = count(1)
         self._version = 0
         self._mutex = RLock()
         self.failures_met = 0
-        self._floor = 0
+        self._oldest_version = 0
 
     def create(self, order: RequestSpec) -> RequestResource:
-        self._answer()
+        self._inject_failure()
         name = order.name or f"{order.cluster}-{next(self._uids)}"
         with self._mutex:
-            if (order.kind, name) in self._kept:
+            if (order.kind, name) in self._requests:
                 raise ResourceConflict("already exists", subject=name)
-            request = self._new(order.kind, name, order.cluster)
-            return self._keep(
+            request = self._new_request(order.kind, name, order.cluster)
+            return self._store(
                 replace(request, note=order.note, wants_pin=order.wants_pin, selector=order.selector, ttl=order.ttl)
             )
 
     def replace_as_it_is(self, request: RequestResource) -> RequestResource:
         """Store a request without validation, even if the CRD schema would reject it."""
-        return self._keep(request)
+        return self._store(request)
 
     def now(self, request: RequestResource) -> RequestResource:
         """Return the stored version of a request, ignoring any injected failure."""
-        return self._kept[request.kind, request.name]
+        return self._requests[request.kind, request.name]
 
     def forget_history(self) -> None:
-        self._floor = self._version
+        self._oldest_version = self._version
 
     def list(self, kind: RequestKind) -> RequestList:
-        self._answer()
+        self._inject_failure()
         with self._mutex:
             return RequestList(
-                tuple(request for (request_kind, _), request in self._kept.items() if request_kind is kind),
+                tuple(request for (request_kind, _), request in self._requests.items() if request_kind is kind),
                 str(self._version),
             )
 
     def get(self, request: RequestResource) -> RequestResource:
-        self._answer()
+        self._inject_failure()
         return self._find(request)
 
     @contextmanager
     def watch(self, kind: RequestKind, *, since: str, seconds: int) -> Iterator[RequestChanges]:
-        self._answer()
+        self._inject_failure()
         yield RequestChanges(self._changes(kind, int(since)), lambda: None)
 
     def update_status(self, request: RequestResource, status: RequestStatus) -> RequestResource:
-        self._answer()
+        self._inject_failure()
         with self._mutex:
-            self._same_version(request)
+            self._raise_if_modified(request)
             self.statuses[request.name] = status
-            return self._keep(
+            return self._store(
                 replace(
                     request,
                     phase=status.phase,
@@ -110,66 +110,66 @@ class FakeRequestApi:
             )
 
     def delete(self, request: RequestResource) -> None:
-        self._answer()
+        self._inject_failure()
         with self._mutex:
             if self._find(request).uid != request.uid:
                 raise ResourceConflict("the UID in the precondition does not match the object", subject=request.name)
-            deleted = self._kept.pop((request.kind, request.name))
-            self._tell(deleted, is_deleted=True)
+            deleted = self._requests.pop((request.kind, request.name))
+            self._record_change(deleted, is_deleted=True)
 
     def create_event(
         self, request: RequestResource, *, severity: Literal["Normal", "Warning"], reason: str, message: str
     ) -> None:
-        self._answer()
+        self._inject_failure()
         self.kubernetes_events.append(KubernetesEvent(request.name, severity, reason, message))
 
     def put_record(self, cluster: str, snapshot_id: str, status: RequestStatus) -> None:
-        self._answer()
+        self._inject_failure()
         name = f"{cluster}-{snapshot_id.lower()}"
         with self._mutex:
-            before = self._kept.get((RequestKind.SNAPSHOT, name))
-            record = before or replace(self._new(RequestKind.SNAPSHOT, name, cluster), is_record=True)
+            before = self._requests.get((RequestKind.SNAPSHOT, name))
+            record = before or replace(self._new_request(RequestKind.SNAPSHOT, name, cluster), is_record=True)
             after = replace(record, phase=status.phase, finished_at=status.finished_at, result=status.result)
             if before != after:
                 self.statuses[name] = status
-                self._keep(after)
+                self._store(after)
 
-    def _new(self, kind: RequestKind, name: str, cluster: str) -> RequestResource:
+    def _new_request(self, kind: RequestKind, name: str, cluster: str) -> RequestResource:
         return RequestResource(
             kind, cluster, name, uid=f"uid-{next(self._uids)}", version="", created_at=self.clock.now()
         )
 
-    def _keep(self, request: RequestResource) -> RequestResource:
+    def _store(self, request: RequestResource) -> RequestResource:
         with self._mutex:
-            stored = self._tell(request)
-            self._kept[request.kind, request.name] = stored
+            stored = self._record_change(request)
+            self._requests[request.kind, request.name] = stored
             return stored
 
-    def _tell(self, request: RequestResource, *, is_deleted: bool = False) -> RequestResource:
+    def _record_change(self, request: RequestResource, *, is_deleted: bool = False) -> RequestResource:
         self._version = next(self._versions)
         versioned = replace(request, version=str(self._version))
         self._history.append((request.kind, RequestChange(versioned.version, versioned, is_deleted=is_deleted)))
         return versioned
 
     def _find(self, request: RequestResource) -> RequestResource:
-        stored = self._kept.get((request.kind, request.name))
+        stored = self._requests.get((request.kind, request.name))
         if stored is None:
             raise ResourceMissing("not found", subject=request.name)
         return stored
 
-    def _same_version(self, request: RequestResource) -> None:
+    def _raise_if_modified(self, request: RequestResource) -> None:
         if self._find(request).version != request.version:
             raise ResourceConflict("the object has been modified", subject=request.name)
 
     def _changes(self, kind: RequestKind, since: int) -> Iterator[RequestChange]:
-        if since < self._floor:
+        if since < self._oldest_version:
             raise HistoryExpired("too old resource version", subject=kind.value)
         for request_kind, change in tuple(self._history):
             if request_kind is kind and int(change.version) > since:
-                self._answer()
+                self._inject_failure()
                 yield change
 
-    def _answer(self) -> None:
+    def _inject_failure(self) -> None:
         failure = self.failure
         if failure is not None:
             self.failures_met += 1

@@ -69,7 +69,7 @@ class _MemberServicer:
         self._endpoint = endpoint
 
     def Status(self, request: Any, context: grpc.ServicerContext) -> rpc_pb2.StatusResponse:  # noqa: N802
-        status = self._ask(context, lambda member: member.status(deadline=_TIMEOUT_SECONDS))
+        status = self._call_member(context, lambda member: member.status(deadline=_TIMEOUT_SECONDS))
         downgrade = rpc_pb2.DowngradeInfo(
             enabled=status.downgrade_to is not None, targetVersion=status.downgrade_to or ""
         )
@@ -89,7 +89,7 @@ class _MemberServicer:
         )
 
     def MemberList(self, request: Any, context: grpc.ServicerContext) -> rpc_pb2.MemberListResponse:  # noqa: N802
-        member_list = self._ask(
+        member_list = self._call_member(
             context, lambda member: member.member_list(linearizable=request.linearizable, deadline=_TIMEOUT_SECONDS)
         )
         members = [
@@ -105,7 +105,7 @@ class _MemberServicer:
         return rpc_pb2.MemberListResponse(header=self._header(), members=members)
 
     def Alarm(self, request: Any, context: grpc.ServicerContext) -> rpc_pb2.AlarmResponse:  # noqa: N802
-        raised = self._ask(context, lambda member: member.alarms(deadline=_TIMEOUT_SECONDS))
+        raised = self._call_member(context, lambda member: member.alarms(deadline=_TIMEOUT_SECONDS))
         alarms = [
             rpc_pb2.AlarmMember(memberID=alarm.member_id, alarm=rpc_pb2.AlarmType.Value(alarm.kind)) for alarm in raised
         ]
@@ -113,16 +113,18 @@ class _MemberServicer:
 
     def Range(self, request: Any, context: grpc.ServicerContext) -> rpc_pb2.RangeResponse:  # noqa: N802
         if not request.range_end:
-            revision = self._ask(
+            revision = self._call_member(
                 context, lambda member: member.read(linearizable=not request.serializable, deadline=_TIMEOUT_SECONDS)
             )
             return rpc_pb2.RangeResponse(header=self._header(revision))
         prefix = request.key.rstrip(b"\0")
-        result = self._ask(context, lambda member: member.count_keys(prefix=prefix, deadline=_TIMEOUT_SECONDS))
+        result = self._call_member(context, lambda member: member.count_keys(prefix=prefix, deadline=_TIMEOUT_SECONDS))
         return rpc_pb2.RangeResponse(header=self._header(result.revision), count=result.keys)
 
     def HashKV(self, request: Any, context: grpc.ServicerContext) -> rpc_pb2.HashKVResponse:  # noqa: N802
-        result = self._ask(context, lambda member: member.hash_kv(revision=request.revision, deadline=_TIMEOUT_SECONDS))
+        result = self._call_member(
+            context, lambda member: member.hash_kv(revision=request.revision, deadline=_TIMEOUT_SECONDS)
+        )
         return rpc_pb2.HashKVResponse(
             header=self._header(result.revision), hash=result.hash, compact_revision=result.compact_revision
         )
@@ -138,13 +140,13 @@ class _MemberServicer:
 
     def Downgrade(self, request: Any, context: grpc.ServicerContext) -> rpc_pb2.DowngradeResponse:  # noqa: N802
         """Accept the downgrade, unless the member has an injected error for `validate_downgrade`."""
-        self._ask(context, lambda member: member.status(deadline=_TIMEOUT_SECONDS))
+        self._call_member(context, lambda member: member.status(deadline=_TIMEOUT_SECONDS))
         member = self._cluster.at(self._endpoint)
         if member is not None and "validate_downgrade" in member.errors:
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, member.errors["validate_downgrade"].message)
         return rpc_pb2.DowngradeResponse(header=self._header(), version=request.version)
 
-    def _ask(self, context: grpc.ServicerContext, operation: Callable[[FakeEtcdMember], T]) -> T:
+    def _call_member(self, context: grpc.ServicerContext, operation: Callable[[FakeEtcdMember], T]) -> T:
         member = FakeEtcdMember(self._cluster, self._endpoint)
         try:
             return operation(member)

@@ -166,7 +166,7 @@ class FakeNode:
             f"{call} request failed: {detail}", subject=self.address, context={"reason": reason, "detail": detail}
         )
 
-    def _ask(self, call: str, *, is_sensitive: bool = False) -> None:
+    def _start_call(self, call: str, *, is_sensitive: bool = False) -> None:
         self.asked.append(call)
         if self.is_off:
             raise MemberUnreachable("connection refused", subject=self.address)
@@ -182,68 +182,68 @@ class FakeNode:
                 context={"needed_role": needed},
             )
 
-    def _may_be_cut_off(self, call: str) -> None:
+    def _inject_lost_response(self, call: str) -> None:
         if call in self.cut_off:
             self.cut_off.remove(call)
             raise EtcdError(f"{call} request failed: etcdserver: request timed out", subject=self.address)
 
     def version(self, *, deadline: float) -> TalosVersion:
-        self._ask("Version")
+        self._start_call("Version")
         return TalosVersion("v1.13.9", mode=self.mode)
 
     def services(self, *, deadline: float) -> tuple[ServiceReport, ...]:
-        self._ask("ServiceList")
+        self._start_call("ServiceList")
         return self.reports
 
     def etcd_status(self, *, deadline: float) -> MemberStatus:
-        self._ask("EtcdStatus")
+        self._start_call("EtcdStatus")
         if self.status is None:
             raise EtcdError("no status", subject=self.address)
         return self.status
 
     def etcd_members(self, *, local: bool, deadline: float) -> tuple[Member, ...]:
-        self._ask("EtcdMemberList" if local else "EtcdMemberList through quorum")
+        self._start_call("EtcdMemberList" if local else "EtcdMemberList through quorum")
         return self.members
 
     def etcd_alarms(self, *, deadline: float) -> tuple[Alarm, ...]:
-        self._ask("EtcdAlarmList")
-        self._may_be_cut_off("EtcdAlarmList")
+        self._start_call("EtcdAlarmList")
+        self._inject_lost_response("EtcdAlarmList")
         return self.alarms
 
     # Talos API name
     def resource(self, kind: ResourceKind, id: str, *, deadline: float) -> TalosResource | None:  # noqa: A002
-        self._ask(f"Get {kind.type}", is_sensitive=kind == MACHINE_CONFIG)
+        self._start_call(f"Get {kind.type}", is_sensitive=kind == MACHINE_CONFIG)
         return self.published.get((kind.type, id))
 
     def resources(self, kind: ResourceKind, *, deadline: float) -> tuple[TalosResource, ...]:
-        self._ask(f"List {kind.type}")
+        self._start_call(f"List {kind.type}")
         return tuple(resource for (type_name, _), resource in self.published.items() if type_name == kind.type)
 
     def list_directory(self, path: str, *, deadline: float) -> tuple[FileEntry, ...] | None:
-        self._ask(f"List {path}")
+        self._start_call(f"List {path}")
         return self.directories.get(path)
 
     def mounts(self, *, deadline: float) -> tuple[MountUsage, ...]:
-        self._ask("Mounts")
+        self._start_call("Mounts")
         return (self.var,)
 
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
-        self._ask(f"Logs {service}")
+        self._start_call(f"Logs {service}")
         return ""
 
     def kubeconfig(self, *, deadline: float) -> bytes:
-        self._ask("Kubeconfig")
+        self._start_call("Kubeconfig")
         return b"apiVersion: v1\nkind: Config\n"
 
     def clock_reading(self, *, deadline: float) -> ClockReading:
-        self._ask("clock")
+        self._start_call("clock")
         return ClockReading(0.0, 0.01)
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes:
         return self._next_body(path)[:limit_bytes]
 
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> FakeStream:
-        self._ask("EtcdSnapshot")
+        self._start_call("EtcdSnapshot")
         database = self.files.get(DATABASE_FILE, [b""])[0]
         return FakeStream(database + hashlib.sha256(database).digest())
 
@@ -251,18 +251,18 @@ class FakeNode:
         return FakeStream(self._next_body(path))
 
     def _next_body(self, path: str) -> bytes:
-        self._ask("Read")
+        self._start_call("Read")
         bodies = self.files.get(path)
         if not bodies:
             raise self.refusal("Read", "not-found", f"stat {path}: no such file or directory")
         return bodies.pop(0) if len(bodies) > 1 else bodies[0]
 
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
-        self._ask("EtcdRecover")
+        self._start_call("EtcdRecover")
         self.files[_UPLOAD_PATH] = [b"".join(chunks)]
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
-        self._ask("Bootstrap")
+        self._start_call("Bootstrap")
         clock = self.published.get((TIME_STATUS.type, "node"))
         if clock is not None and is_time_synced(clock.spec) is False:
             raise self.refusal("Bootstrap", "not-ready", "time is not in sync yet")
@@ -280,7 +280,7 @@ class FakeNode:
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
         assert labels, "a reset without partition labels would wipe the entire disk"
-        self._ask("Reset")
+        self._start_call("Reset")
         if self.mode == "container":
             raise self.refusal("Reset", "refused", f'failed to reset: volume "{labels[0]}" is not located')
         if self.data_partition in labels:
@@ -290,29 +290,29 @@ class FakeNode:
         return "actor"
 
     def reboot(self, *, deadline: float) -> str:
-        self._ask("Reboot")
+        self._start_call("Reboot")
         if self.mode == "container":
             raise self.refusal("Reboot", "not-ready", "method is not supported in container mode")
         self.boot()
         return "actor"
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
-        self._ask("EtcdRemoveMemberByID")
+        self._start_call("EtcdRemoveMemberByID")
         if all(member.id != member_id for member in self.members):
             detail = f"failed to remove member {member_id}: etcdserver: member not found"
             raise self.refusal("EtcdRemoveMemberByID", "not-found", detail)
         self.members = tuple(member for member in self.members if member.id != member_id)
-        self._may_be_cut_off("EtcdRemoveMemberByID")
+        self._inject_lost_response("EtcdRemoveMemberByID")
 
     def defragment(self, *, deadline: float) -> None:
-        self._ask("EtcdDefragment")
+        self._start_call("EtcdDefragment")
         if self.status is not None and self.status.db_in_use_bytes is not None:
             self.status = replace(self.status, db_size_bytes=self.status.db_in_use_bytes)
 
     def disarm_alarms(self, *, deadline: float) -> None:
-        self._ask("EtcdAlarmDisarm")
+        self._start_call("EtcdAlarmDisarm")
         self.alarms = ()
-        self._may_be_cut_off("EtcdAlarmDisarm")
+        self._inject_lost_response("EtcdAlarmDisarm")
 
     def close(self) -> None:
         self.is_closed = True

@@ -109,7 +109,7 @@ def test_firewalled_api_servers_do_not_fail_the_recovery(recovery: RecoveryHarne
     assert report.kubernetes_seconds is None
     assert all(f"{name}.example:6443" in str(report.kubernetes["not_asked"]) for name in NODES)
     # After the readiness check fails, no other requests are attempted.
-    assert {call.partition(" ")[2] for call in recovery.kubernetes.asked} == {"unready"}
+    assert {method for _, method in recovery.kubernetes.asked} == {"failing_ready_checks"}
 
 
 def test_expired_kubeconfig_is_reported_without_failing_the_recovery(recovery: RecoveryHarness) -> None:

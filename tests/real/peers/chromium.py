@@ -60,15 +60,15 @@ class Chromium:
         self._profile = directory / "chromium-profile"
         self._log = directory / "chromium.log"
         self._program = program
-        self._numbers = 0
+        self._last_command_id = 0
         self._pending = b""
-        self._heard: list[dict[str, Any]] = []
+        self._events: list[dict[str, Any]] = []
 
     def __enter__(self) -> Self:
         # The browser reads commands from descriptor 3 and writes responses to descriptor 4. Move the pipes to higher
         # numbers, so that dup2 does not overwrite them.
-        browser_input, self._to = (_move_descriptor(descriptor) for descriptor in os.pipe())
-        self._from, browser_output = (_move_descriptor(descriptor) for descriptor in os.pipe())
+        browser_input, self._command_pipe = (_move_descriptor(descriptor) for descriptor in os.pipe())
+        self._response_pipe, browser_output = (_move_descriptor(descriptor) for descriptor in os.pipe())
         command = [str(self._program), *_FLAGS, f"--user-data-dir={self._profile}", "about:blank"]
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         self._pid = os.posix_spawn(
@@ -97,8 +97,8 @@ class Chromium:
             os.killpg(self._pid, signal.SIGKILL)  # the group contains only the browser's processes (setsid)
         with suppress(ChildProcessError):
             os.waitpid(self._pid, 0)
-        os.close(self._to)
-        os.close(self._from)
+        os.close(self._command_pipe)
+        os.close(self._response_pipe)
 
     def open(self, url: str, *, width: int = 1200, height: int = 900, scale: float = 1.0, dark: bool = False) -> Tab:
         """Return a tab that has loaded `url`. `scale` is the number of device pixels per CSS pixel."""
@@ -122,12 +122,12 @@ class Chromium:
 
     def ask(self, method: str, *, session: str = "", **parameters: Any) -> dict[str, Any]:
         """Send a command and return its result. Raises RuntimeError if it fails, or TimeoutError."""
-        self._numbers += 1
-        command_id = self._numbers
+        self._last_command_id += 1
+        command_id = self._last_command_id
         message: dict[str, Any] = {"id": command_id, "method": method, "params": parameters}
         if session:
             message["sessionId"] = session
-        os.write(self._to, json.dumps(message).encode() + b"\0")
+        os.write(self._command_pipe, json.dumps(message).encode() + b"\0")
         deadline = time.monotonic() + _DEADLINE_SECONDS
         while True:
             response = self.hear(deadline)
@@ -135,13 +135,13 @@ class Chromium:
                 if "error" in response:
                     raise RuntimeError(f"{method}: {response['error']['message']}")
                 return dict(response["result"])
-            self._heard.append(response)
+            self._events.append(response)
 
     def hear(self, end: float) -> dict[str, Any]:
         """Return the next message from the browser."""
         while b"\0" not in self._pending:
-            ready, _, _ = select.select([self._from], [], [], max(0.0, end - time.monotonic()))
-            chunk = os.read(self._from, 1 << 20) if ready else b""
+            ready, _, _ = select.select([self._response_pipe], [], [], max(0.0, end - time.monotonic()))
+            chunk = os.read(self._response_pipe, 1 << 20) if ready else b""
             if not chunk:
                 log = self._log.read_text(errors="replace")[-2000:]
                 raise TimeoutError(f"the browser did not respond: {log}")
@@ -151,8 +151,8 @@ class Chromium:
 
     def events_of(self, session: str) -> list[dict[str, Any]]:
         """Remove and return the buffered events of a tab."""
-        events = [event for event in self._heard if event.get("sessionId") == session]
-        self._heard = [event for event in self._heard if event.get("sessionId") != session]
+        events = [event for event in self._events if event.get("sessionId") == session]
+        self._events = [event for event in self._events if event.get("sessionId") != session]
         return events
 
 
@@ -169,13 +169,13 @@ class Tab:
     def __init__(self, browser: Chromium, session: str) -> None:
         self._browser = browser
         self._session = session
-        self._complaints: list[str] = []
+        self._console_errors: list[str] = []
         self._loaded: set[str] = set()
 
     def ask(self, method: str, **parameters: Any) -> dict[str, Any]:
         result = self._browser.ask(method, session=self._session, **parameters)
         for event in self._browser.events_of(self._session):
-            self._note(event)
+            self._handle_event(event)
         return result
 
     def go(self, url: str) -> None:
@@ -192,13 +192,13 @@ class Tab:
     def wait_for(self, expression: str, *, seconds: float = 40.0) -> None:
         """Poll every 100 ms until the expression is true."""
         deadline = time.monotonic() + seconds
-        while not self._is_so(expression):
+        while not self._is_true(expression):
             assert time.monotonic() < deadline, (
                 f"timed out waiting for {expression}\n{self.value('document.body.innerText')}"
             )
             time.sleep(0.1)
 
-    def _is_so(self, expression: str) -> bool:
+    def _is_true(self, expression: str) -> bool:
         try:
             return bool(self.value(expression))
         except RuntimeError as error:
@@ -233,7 +233,7 @@ class Tab:
     def complaints(self) -> list[str]:
         """Console errors and warnings, uncaught exceptions, and blocked resources."""
         self.value("1")
-        return list(self._complaints)
+        return list(self._console_errors)
 
     def roles(self) -> list[tuple[str, str]]:
         """Return the role and the name of each node in the accessibility tree."""
@@ -256,18 +256,18 @@ class Tab:
             assert time.monotonic() < deadline, "the page never loaded"
             event = self._browser.hear(deadline)
             if event.get("sessionId") == self._session:
-                self._note(event)
+                self._handle_event(event)
 
-    def _note(self, event: dict[str, Any]) -> None:
+    def _handle_event(self, event: dict[str, Any]) -> None:
         parameters = event.get("params", {})
         match event.get("method"):
             case "Page.lifecycleEvent" if parameters["name"] == "load":
                 self._loaded.add(parameters["loaderId"])
             case "Runtime.consoleAPICalled" if parameters["type"] in ("error", "warning", "assert"):
-                self._complaints.append(" ".join(str(arg.get("value", arg)) for arg in parameters["args"]))
+                self._console_errors.append(" ".join(str(arg.get("value", arg)) for arg in parameters["args"]))
             case "Runtime.exceptionThrown":
-                self._complaints.append(str(parameters["exceptionDetails"]))
+                self._console_errors.append(str(parameters["exceptionDetails"]))
             case "Log.entryAdded" if parameters["entry"]["level"] in ("error", "warning"):
-                self._complaints.append(f"{parameters['entry']['text']} {parameters['entry'].get('url', '')}")
+                self._console_errors.append(f"{parameters['entry']['text']} {parameters['entry'].get('url', '')}")
             case _:
                 pass

@@ -32,16 +32,16 @@ class LoadWriter:
         self._cluster = cluster
         self._random = random.Random(seed)
         self._keys = keys
-        self._keeps = keeps
+        self._retained_revisions = keeps
         self._leases: list[str] = []
-        self._stops = threading.Event()
+        self._stop_requested = threading.Event()
         self._progress = threading.Condition()
         self._failure: Exception | None = None
         self._thread = threading.Thread(target=self._run, name=f"load-{seed}", daemon=True)
         self.operations = 0
         self.compactions = 0
         self.revision = 0
-        self._kinds: list[tuple[Callable[[EtcdGateway], Any], int]] = [
+        self._weighted_operations: list[tuple[Callable[[EtcdGateway], Any], int]] = [
             (self._put, 50),
             (self._put_large, 1),
             (self._delete, 10),
@@ -58,7 +58,7 @@ class LoadWriter:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._stops.set()
+        self._stop_requested.set()
         self._thread.join(30)
         if self._failure is not None and error is None:
             raise self._failure
@@ -86,7 +86,7 @@ class LoadWriter:
 
     def _run(self) -> None:
         try:
-            while not self._stops.is_set():
+            while not self._stop_requested.is_set():
                 self._write_through_one_member()
         except Exception as failure:  # noqa: BLE001 - wait_for and __exit__ raise it in the test's thread
             self._failure = failure
@@ -96,19 +96,19 @@ class LoadWriter:
     def _write_through_one_member(self) -> None:
         running = [member for member in self._cluster.members if member.is_running and not member.is_learner]
         if not running:
-            self._stops.wait(0.05)
+            self._stop_requested.wait(0.05)
             return
-        operations = [operation for operation, _ in self._kinds]
-        weights = [weight for _, weight in self._kinds]
+        operations = [operation for operation, _ in self._weighted_operations]
+        weights = [weight for _, weight in self._weighted_operations]
         with self._random.choice(running).gateway() as gateway:
             try:
-                while not self._stops.is_set():
+                while not self._stop_requested.is_set():
                     [operation] = self._random.choices(operations, weights)
                     self._record(operation(gateway))
             except EtcdError as failure:
                 if not may_pass(failure):
                     raise
-                self._stops.wait(0.05)
+                self._stop_requested.wait(0.05)
 
     def _record(self, answer: dict[str, Any] | None) -> None:
         with self._progress:
@@ -161,15 +161,15 @@ class LoadWriter:
             return None
         lease = self._random.choice(self._leases)
         body = {"key": encoded(self._key()), "value": encoded(self._value(500)), "lease": lease}
-        return self._unless_lease_is_gone(lease, lambda: gateway.call("/v3/kv/put", body))
+        return self._ignore_expired_lease(lease, lambda: gateway.call("/v3/kv/put", body))
 
     def _revoke(self, gateway: EtcdGateway) -> dict[str, Any] | None:
         if not self._leases:
             return None
         lease = self._leases.pop(self._random.randrange(len(self._leases)))
-        return self._unless_lease_is_gone(lease, lambda: gateway.call("/v3/lease/revoke", {"ID": lease}))
+        return self._ignore_expired_lease(lease, lambda: gateway.call("/v3/lease/revoke", {"ID": lease}))
 
-    def _unless_lease_is_gone(self, lease: str, call: Callable[[], dict[str, Any]]) -> dict[str, Any] | None:
+    def _ignore_expired_lease(self, lease: str, call: Callable[[], dict[str, Any]]) -> dict[str, Any] | None:
         """Run a call that uses a lease. Return None if the lease has expired, which is expected."""
         try:
             return call()
@@ -181,8 +181,8 @@ class LoadWriter:
             return None
 
     def _compact(self, gateway: EtcdGateway) -> dict[str, Any] | None:
-        assert self._keeps is not None
-        revision = self.revision - self._keeps
+        assert self._retained_revisions is not None
+        revision = self.revision - self._retained_revisions
         if revision <= 10:
             return None
         try:

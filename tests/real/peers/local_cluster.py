@@ -124,11 +124,11 @@ class EtcdGateway:
 
     def is_serving(self) -> bool:
         """Return whether the member responds. Learners and members without quorum also respond."""
-        return self._answers_well("/version")
+        return self._returns_ok("/version")
 
     def is_healthy(self) -> bool:
         """Return whether the member has quorum and no alarms."""
-        return self._answers_well("/health")
+        return self._returns_ok("/health")
 
     def has_cluster_version(self) -> bool:
         """Return whether the member reports a cluster version. A new cluster reports `not_decided` at first."""
@@ -175,7 +175,7 @@ class EtcdGateway:
                     raise
                 time.sleep(_RETRY_DELAY_SECONDS)
 
-    def _answers_well(self, path: str) -> bool:
+    def _returns_ok(self, path: str) -> bool:
         try:
             status, _ = self._request("GET", path, None)
         except EtcdError:

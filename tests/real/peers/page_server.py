@@ -22,14 +22,14 @@ class PageServer(contextlib.ExitStack):
 
     def __init__(self, answer: Answer, *, tls: ssl.SSLContext | None = None) -> None:
         super().__init__()
-        self._answer = answer
+        self._handler = answer
         self.requests: list[str] = []
         port = self.enter_context(listening(partial(Http, self._serve), tls=tls))
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{port}"
 
     def _serve(self, request: Http) -> None:
         self.requests.append(request.path)
-        request.wfile.write(self._answer(request.path) or b"")
+        request.wfile.write(self._handler(request.path) or b"")
 
 
 def response(

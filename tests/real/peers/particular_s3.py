@@ -187,12 +187,14 @@ class ParticularS3:
                 return response
         with self._mutex:
             if not request.key:
-                return self._about_bucket(request)
+                return self._handle_bucket(request)
             return (
-                self._about_upload(request) if {"uploads", "uploadId"} & request.query.keys() else self._about(request)
+                self._handle_multipart(request)
+                if {"uploads", "uploadId"} & request.query.keys()
+                else self._handle_object(request)
             )
 
-    def _about_bucket(self, request: Asked) -> Answer:
+    def _handle_bucket(self, request: Asked) -> Answer:
         if "uploads" in request.query:
             initiated = f"<Initiated>{time.strftime(_TIME_FORMAT, time.gmtime())}</Initiated>"
             entries = [
@@ -216,7 +218,7 @@ class ParticularS3:
         prefixes = [f"<CommonPrefixes><Prefix>{quote(name)}</Prefix></CommonPrefixes>" for name in folders]
         return _xml_response("ListBucketResult", "<EncodingType>url</EncodingType>", *contents, *prefixes)
 
-    def _about_upload(self, request: Asked) -> Answer:
+    def _handle_multipart(self, request: Asked) -> Answer:
         if "uploads" in request.query:
             name = f"upload-{len(self.requests)}"
             self.uploads[name] = request, {}
@@ -228,7 +230,7 @@ class ParticularS3:
         if request.method == "PUT":
             parts[int(request.query["partNumber"])] = request.body
             return Answer(200, headers={"ETag": _etag(request.body)})
-        if request.method == "POST" and self.heeds_conditions_on_parts and self._is_taken(request):
+        if request.method == "POST" and self.heeds_conditions_on_parts and self._fails_precondition(request):
             return _PRECONDITION_FAILED
         del self.uploads[name]
         if request.method == "DELETE":
@@ -236,12 +238,12 @@ class ParticularS3:
         self.objects[request.key] = b"".join(parts[number] for number in sorted(parts)), create_request.headers
         return _xml_response("CompleteMultipartUploadResult")
 
-    def _about(self, request: Asked) -> Answer:
+    def _handle_object(self, request: Asked) -> Answer:
         if request.method == "DELETE":
             self.objects.pop(request.key, None)
             return Answer(204)
         if request.method == "PUT":
-            if self._is_taken(request):
+            if self._fails_precondition(request):
                 return _PRECONDITION_FAILED
             self.objects[request.key] = request.body, request.headers
             version = {"x-amz-version-id": f"v{len(self.requests)}"} if self.names_versions else {}
@@ -252,7 +254,7 @@ class ParticularS3:
         metadata = {name: value for name, value in upload_headers.items() if name.startswith("x-amz-meta-")}
         return Answer(200, body, {"ETag": _etag(body), "Last-Modified": formatdate(usegmt=True), **metadata})
 
-    def _is_taken(self, request: Asked) -> bool:
+    def _fails_precondition(self, request: Asked) -> bool:
         return "if-none-match" in request.headers and request.key in self.objects
 
 

@@ -26,10 +26,10 @@ class TcpProxy:
         self.port: int = self._listener.getsockname()[1]
         self.bytes_to_client = 0
         self.connections_made = 0
-        self._flows = threading.Event()
-        self._flows.set()
-        self._ends = threading.Event()
-        self._refuses = False
+        self._forwarding = threading.Event()
+        self._forwarding.set()
+        self._closed = threading.Event()
+        self._is_refusing = False
         self._limit: int | None = None
         self._lock = threading.Lock()
         self._open: set[socket.socket] = set()
@@ -48,8 +48,8 @@ class TcpProxy:
 
     def close(self) -> None:
         """Stop listening, drop all connections, and wait for the threads to exit."""
-        self._ends.set()
-        self._flows.set()
+        self._closed.set()
+        self._forwarding.set()
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)  # unlike close(), this interrupts accept()
         self._listener.close()
@@ -59,7 +59,7 @@ class TcpProxy:
 
     def stall(self) -> None:
         """Stop forwarding immediately. In contrast, `stall_after(0)` forwards one more chunk."""
-        self._flows.clear()
+        self._forwarding.clear()
 
     def stall_after(self, byte_count: int) -> None:
         """Stop forwarding in both directions after clients receive `byte_count` more bytes. Connections stay open."""
@@ -70,9 +70,9 @@ class TcpProxy:
         """Reset all open connections. New connections are still forwarded."""
         with self._lock:
             opened = set(self._open)
-        self._cut(opened)
+        self._drop(opened)
 
-    def _cut(self, connections: set[socket.socket]) -> None:
+    def _drop(self, connections: set[socket.socket]) -> None:
         with self._lock:
             opened = connections & self._open
             self._open -= opened
@@ -85,18 +85,18 @@ class TcpProxy:
 
     def refuse(self) -> None:
         """Reset all open connections and every new connection."""
-        self._refuses = True
+        self._is_refusing = True
         self.cut()
 
     def heal(self) -> None:
         """Clear all faults and resume forwarding."""
         with self._lock:
-            self._refuses = False
+            self._is_refusing = False
             self._limit = None
-            self._flows.set()
+            self._forwarding.set()
 
     def _accept(self) -> None:
-        while not self._ends.is_set():
+        while not self._closed.is_set():
             try:
                 client, _ = self._listener.accept()
             except OSError:
@@ -109,7 +109,7 @@ class TcpProxy:
                 continue
             server.settimeout(None)
             with self._lock:  # a concurrent `refuse` either resets both sockets or is detected here
-                refused = self._refuses or self._ends.is_set()
+                refused = self._is_refusing or self._closed.is_set()
                 self._open |= set() if refused else {client, server}
             if refused:
                 self._reset(client)
@@ -125,15 +125,15 @@ class TcpProxy:
     def _pump(self, source: socket.socket, sink: socket.socket, *, to_client: bool) -> None:
         try:
             while data := source.recv(_CHUNK_BYTES):
-                self._flows.wait()
-                if self._ends.is_set():
+                self._forwarding.wait()
+                if self._closed.is_set():
                     return
                 sink.sendall(data)
                 if to_client:
                     self._count(len(data))
             sink.shutdown(socket.SHUT_WR)  # the other direction may still have data
         except OSError:
-            self._cut({source, sink})  # propagate the reset, for example from a killed member
+            self._drop({source, sink})  # propagate the reset, for example from a killed member
 
     def _count(self, byte_count: int) -> None:
         with self._lock:
@@ -141,7 +141,7 @@ class TcpProxy:
             if self._limit is not None and self.bytes_to_client >= self._limit:
                 self._limit = None
                 # Hold the lock, or this could undo a concurrent `heal` and stall the proxy permanently.
-                self._flows.clear()
+                self._forwarding.clear()
 
     def _reset(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):

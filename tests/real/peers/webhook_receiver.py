@@ -93,16 +93,16 @@ class WebhookReceiver(ExitStack):
         super().__init__()
         self.posted: list[Posted] = []
         self.judge = judge
-        self._answers: list[Answering] = []
+        self._responses: list[Answering] = []
         self.answer(*responses)
-        self.port = self.enter_context(listening(partial(Http, self._take), tls=tls))
+        self.port = self.enter_context(listening(partial(Http, self._receive), tls=tls))
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.port}/services/s3cr3t"
 
     def answer(self, *responses: Answering | int) -> None:
-        self._answers += [Answering(response) if isinstance(response, int) else response for response in responses]
+        self._responses += [Answering(response) if isinstance(response, int) else response for response in responses]
 
-    def _take(self, request: Http) -> None:
+    def _receive(self, request: Http) -> None:
         body = json.loads(request.body)
         self.posted.append(Posted(request.path, dict(request.headers), body))
-        response = self._answers.pop(0) if self._answers else self.judge(body)
+        response = self._responses.pop(0) if self._responses else self.judge(body)
         request.reply(response.status, response.headers, response.body)

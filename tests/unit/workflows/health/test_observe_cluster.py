@@ -81,8 +81,8 @@ def test_uses_a_separate_http_url_and_can_skip_peer_ports() -> None:
 
     observation = harness.observer.observe(probe_peers=False)
 
-    visits = {("visit", url) for url in ("http://m1.example:2381", M2, M3)}
-    assert set(harness.probe.calls) == {*visits, ("certificate", M1)}
+    http_probes = {("probe_http", url) for url in ("http://m1.example:2381", M2, M3)}
+    assert set(harness.probe.calls) == {*http_probes, ("certificate", M1)}
     assert observation.peer_certificates == ()
     assert observation.endpoints[0].http.certificate.value is not None
     assert observation.endpoints[0].http.certificate.value.source == M1
@@ -159,7 +159,7 @@ def test_hung_probe_times_out_and_is_not_repeated_until_it_returns() -> None:
     unblock_peer.set()
     lanes.join_hung_lanes()
 
-    assert harness.probe.calls.count(("visit", M2)) == 1
+    assert harness.probe.calls.count(("probe_http", M2)) == 1
     for observation in observations:
         assert all(observed.status.is_known for observed in observation.endpoints)
         assert [observed.http.health.is_known for observed in observation.endpoints] == [True, False, True]
