@@ -1,10 +1,9 @@
-"""Bend small database files in all the ways that matter to a reader, reproducibly.
+"""Deterministic mutations of small database files.
 
-- `seeds()` are whole files of different shapes; `mutant(n)` is the n-th bent one, the same on every machine.
-- Mutations aim: headers, element tables and metas are hit far more often than values, and numbers are replaced by
-  those that break arithmetic. A meta that was hit is mostly given a right checksum again, or nothing behind it would
-  ever be read.
-- `explore(bytes)` is the promise under test, shared by the deterministic loop and by atheris.
+The mutations favor page headers, element tables and meta pages over values, and replace integers with boundary values.
+The meta checksums are usually recomputed afterwards, because the reader would otherwise stop at the meta pages.
+
+Both the pytest tests and the atheris fuzzer call `check_reader`.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
 from fakes.bolt_file import BoltFile, Shape, fnv1a
 from fakes.etcd_history import EtcdHistory
 
-INTERESTING = (0, 1, 2, 3, 0x7F, 0x80, 0xFF, 0xFFFF, 0x10000, 0x7FFFFFFF, 1 << 31, 0xFFFFFFFF, 1 << 62, 1 << 63, -1)
+BOUNDARY_VALUES = (0, 1, 2, 3, 0x7F, 0x80, 0xFF, 0xFFFF, 0x10000, 0x7FFFFFFF, 1 << 31, 0xFFFFFFFF, 1 << 62, 1 << 63, -1)
 SHAPES = (
     Shape(),
     Shape(leaf_records=4, branch_children=3),
@@ -29,45 +28,45 @@ SHAPES = (
 
 @functools.cache
 def seeds() -> tuple[BoltFile, ...]:
-    """Return whole files, one for each shape."""
+    """Return one valid file for each shape."""
     history = EtcdHistory()
-    randomness = random.Random(11)
+    rng = random.Random(11)
     for _ in range(60):
-        key = b"/key/%02d" % randomness.randrange(20)
-        if randomness.random() < 0.2:
+        key = b"/key/%02d" % rng.randrange(20)
+        if rng.random() < 0.2:
             history.delete(key)
         else:
-            history.put(key, randomness.randbytes(randomness.randrange(80)), lease=randomness.choice((0, 9, 1 << 62)))
+            history.put(key, rng.randbytes(rng.randrange(80)), lease=rng.choice((0, 9, 1 << 62)))
     history.put(b"/large", bytes(6000))
     history.compact(30, removes=8)
     return tuple(BoltFile(history.buckets(), shape) for shape in SHAPES)
 
 
 def mutant(number: int) -> bytes:
-    """Return the n-th bent file."""
-    randomness = random.Random(f"boltdb {number}")
-    seed = randomness.choice(seeds())
+    """Return the mutated file with the given number, which is the same on every machine."""
+    rng = random.Random(f"boltdb {number}")
+    seed = rng.choice(seeds())
     data = bytearray(seed.data)
     page_size = seed.shape.page_size
-    for _ in range(randomness.choice((1, 1, 1, 2, 3, 8))):
-        randomness.choice(_MUTATIONS)(data, page_size, randomness)
-    if randomness.random() < 0.9:
-        _reseal_metas(data, page_size)
-    return bytes(data) + (bytes(32) if randomness.random() < 0.5 else b"")
+    for _ in range(rng.choice((1, 1, 1, 2, 3, 8))):
+        rng.choice(_MUTATIONS)(data, page_size, rng)
+    if rng.random() < 0.9:
+        _update_meta_checksums(data, page_size)
+    return bytes(data) + (bytes(32) if rng.random() < 0.5 else b"")
 
 
-def explore(data: bytes) -> None:
-    """Read bytes in every way; anything but the documented errors is a bug."""
+def check_reader(data: bytes) -> None:
+    """Call each entry point of the reader, and check that the results agree and only documented errors occur."""
     examination = examine(data, with_hash_kv=True, with_usage=True, check_trailer=True, workers=1)
     assert examination.status is not None or not examination.is_intact
     assert len(examination.findings) <= 200
     for revision, compact_revision in ((None, None), (40, 35), (1 << 63, 0)):
         try:
-            answer = hash_kv(data, revision=revision, compact_revision=compact_revision, workers=1)
+            result = hash_kv(data, revision=revision, compact_revision=compact_revision, workers=1)
         except (SnapshotDamaged, RevisionUnavailable):
             continue
         if examination.is_intact and revision is None and examination.status is not None:
-            assert examination.status.hash_kv == answer
+            assert examination.status.hash_kv == result
     for bucket in (b"key", b"members"):
         try:
             for _ in iter_records(data, bucket):
@@ -76,55 +75,66 @@ def explore(data: bytes) -> None:
             assert not examination.is_intact
 
 
-def _number(data: bytearray, page_size: int, randomness: random.Random) -> None:
-    """Put a number that breaks arithmetic where the reader expects one."""
-    page = randomness.randrange(max(1, len(data) // page_size))
-    width, code = randomness.choice(((2, "<H"), (4, "<I"), (8, "<Q")))
-    field = randomness.choice((0, 8, 10, 12, 16, 20, 24, 28, 32, 40, 48, 56, 64))
-    at = page * page_size + field + 16 * randomness.randrange(3)
-    if at + width <= len(data):
-        value = randomness.choice((*INTERESTING, page, page + 1, len(data), len(data) // page_size))
-        struct.pack_into(code, data, at, value % (1 << 8 * width))
+def _write_boundary_value(data: bytearray, page_size: int, rng: random.Random) -> None:
+    """Overwrite an integer field with a value that is likely to cause an overflow."""
+    page = rng.randrange(max(1, len(data) // page_size))
+    width, code = rng.choice(((2, "<H"), (4, "<I"), (8, "<Q")))
+    field = rng.choice((0, 8, 10, 12, 16, 20, 24, 28, 32, 40, 48, 56, 64))
+    offset = page * page_size + field + 16 * rng.randrange(3)
+    if offset + width <= len(data):
+        value = rng.choice((*BOUNDARY_VALUES, page, page + 1, len(data), len(data) // page_size))
+        struct.pack_into(code, data, offset, value % (1 << 8 * width))
 
 
-def _bit(data: bytearray, page_size: int, randomness: random.Random) -> None:
-    page = randomness.randrange(max(1, len(data) // page_size))
-    at = min(page * page_size + int(page_size * randomness.random() ** 3), len(data) - 1)
-    data[at] ^= 1 << randomness.randrange(8)
+def _flip_bit(data: bytearray, page_size: int, rng: random.Random) -> None:
+    page = rng.randrange(max(1, len(data) // page_size))
+    offset = min(page * page_size + int(page_size * rng.random() ** 3), len(data) - 1)
+    data[offset] ^= 1 << rng.randrange(8)
 
 
-def _swap(data: bytearray, page_size: int, randomness: random.Random) -> None:
+def _swap_pages(data: bytearray, page_size: int, rng: random.Random) -> None:
     pages = len(data) // page_size
     if pages > 3:
-        starts = [randomness.randrange(2, pages) * page_size for _ in range(2)]
+        starts = [rng.randrange(2, pages) * page_size for _ in range(2)]
         first, second = (slice(start, start + page_size) for start in starts)
         data[first], data[second] = data[second], data[first]
 
 
-def _repeat(data: bytearray, page_size: int, randomness: random.Random) -> None:
-    """Copy a page over another and give it the right id: the copy is sound, its references are not."""
+def _duplicate_page(data: bytearray, page_size: int, rng: random.Random) -> None:
+    """Copy one page over another and fix its ID, so that only its references are invalid."""
     pages = len(data) // page_size
     if pages > 3:
-        source, target = (randomness.randrange(2, pages) for _ in range(2))
+        source, target = (rng.randrange(2, pages) for _ in range(2))
         data[target * page_size : (target + 1) * page_size] = data[source * page_size : (source + 1) * page_size]
         struct.pack_into("<Q", data, target * page_size, target)
 
 
-def _cut(data: bytearray, page_size: int, randomness: random.Random) -> None:
-    keep = randomness.choice((randomness.randrange(len(data)), len(data) - page_size, page_size * 2))
+def _truncate(data: bytearray, page_size: int, rng: random.Random) -> None:
+    keep = rng.choice((rng.randrange(len(data)), len(data) - page_size, page_size * 2))
     del data[max(keep, 1) :]
 
 
-def _noise(data: bytearray, _: int, randomness: random.Random) -> None:
-    at = randomness.randrange(len(data))
-    size = min(randomness.randrange(1, 40), len(data) - at)
-    data[at : at + size] = randomness.randbytes(size)
+def _write_random_bytes(data: bytearray, _: int, rng: random.Random) -> None:
+    offset = rng.randrange(len(data))
+    size = min(rng.randrange(1, 40), len(data) - offset)
+    data[offset : offset + size] = rng.randbytes(size)
 
 
-_MUTATIONS = (_number, _number, _number, _number, _bit, _bit, _swap, _repeat, _cut, _noise)
+_MUTATIONS = (
+    _write_boundary_value,
+    _write_boundary_value,
+    _write_boundary_value,
+    _write_boundary_value,
+    _flip_bit,
+    _flip_bit,
+    _swap_pages,
+    _duplicate_page,
+    _truncate,
+    _write_random_bytes,
+)
 
 
-def _reseal_metas(data: bytearray, page_size: int) -> None:
+def _update_meta_checksums(data: bytearray, page_size: int) -> None:
     for offset in (0, page_size):
         if offset + 80 <= len(data):
             struct.pack_into("<Q", data, offset + 72, fnv1a(bytes(data[offset + 16 : offset + 72])))

@@ -1,9 +1,10 @@
-"""Coverage-guided fuzzing of the reader, where atheris is installed: `python tests/fuzz/fuzz_boltdb.py CORPUS_DIR`.
+"""Coverage-guided fuzzing of the database reader. Requires atheris.
 
-The corpus directory is seeded with whole files when it is empty. What crashes is written by atheris to `crash-*`.
+Run `python tests/fuzz/fuzz_boltdb.py CORPUS_DIR`. The script adds valid seed files to the corpus directory, and atheris
+writes crashing inputs to `crash-*`.
 """
 
-# ruff: noqa: PLC0415 - atheris instruments what is imported after it
+# ruff: noqa: PLC0415 - atheris can only instrument modules that are imported after it
 
 from __future__ import annotations
 
@@ -16,17 +17,17 @@ sys.path[:0] = [str(REPOSITORY / "tests"), str(REPOSITORY / "operator")]
 
 def main() -> None:
     try:
-        import atheris  # type: ignore[import-not-found]  # optional: not in the lock
+        import atheris  # type: ignore[import-not-found]  # An optional dependency that is not in the lock file.
     except ImportError:
-        sys.exit("atheris is not installed: pip install atheris, or run the deterministic loop: pytest tests/fuzz")
+        sys.exit("atheris is not installed. Run `pip install atheris`, or use `pytest tests/fuzz` instead.")
     with atheris.instrument_imports(include=["etcd_dr"]):
-        from fuzz.boltdb_mutations import explore, seeds
+        from fuzz.boltdb_mutations import check_reader, seeds
 
     corpus = Path(next((argument for argument in sys.argv[1:] if not argument.startswith("-")), ".fuzz"))
     corpus.mkdir(exist_ok=True)
     for number, seed in enumerate(seeds()):
         (corpus / f"seed-{number}").write_bytes(seed.raw())
-    atheris.Setup(sys.argv, explore)
+    atheris.Setup(sys.argv, check_reader)
     atheris.Fuzz()
 
 

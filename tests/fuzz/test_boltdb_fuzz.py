@@ -1,4 +1,4 @@
-"""The deterministic half of fuzzing: the same bent files in every run, a few seconds of them in the quick tests."""
+"""Deterministic fuzzing of the database reader. The quick tests use a small sample of the mutants."""
 
 from __future__ import annotations
 
@@ -11,70 +11,76 @@ import pytest
 from etcd_dr.boltdb import examine
 from fakes.bolt_file import BoltFile
 from fakes.written_databases import busy_history
-from fuzz.boltdb_mutations import explore, mutant
+from fuzz.boltdb_mutations import check_reader, mutant
 
-PAGE, TRAILER = 4096, 32
-PARTS = [
+PAGE_BYTES = 4096
+TRAILER_BYTES = 32
+MUTANT_RANGES = [
     range(0, 600, 12),
     pytest.param(range(1, 600, 12), marks=pytest.mark.slow),
     *(pytest.param(range(part, 60_000, 8), marks=[pytest.mark.matrix, pytest.mark.timeout(1800)]) for part in range(8)),
 ]
 
 
-@pytest.mark.parametrize("numbers", PARTS, ids=str)
-def test_bent_files_end_in_findings(numbers: range) -> None:
-    """No bent file raises anything undocumented or takes much memory; one that never ends meets the timeout."""
-    before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+@pytest.mark.parametrize("numbers", MUTANT_RANGES, ids=str)
+def test_mutated_files_cause_only_documented_errors_and_use_bounded_memory(numbers: range) -> None:
+    """The test timeout detects a mutant that makes the reader hang."""
+    peak_before_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     for number in numbers:
         try:
-            explore(mutant(number))
+            check_reader(mutant(number))
         except Exception as error:
             raise AssertionError(f"mutant({number}) raised {error!r}") from error
 
-    assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < 200 * 1024
+    assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - peak_before_kib < 200 * 1024
 
 
-def replaced(snapshot: bytes, at: int, new: bytes) -> bytes:
-    return snapshot[:at] + new + snapshot[at + len(new) :]
+def overwrite(snapshot: bytes, offset: int, new: bytes) -> bytes:
+    return snapshot[:offset] + new + snapshot[offset + len(new) :]
 
 
-def damaged(snapshot: bytes, *, stride: int) -> Iterator[tuple[str, bytes]]:
-    """Yield each kind of damage to every so many pages, with what was done."""
-    chance, end = random.Random(3), len(snapshot) - TRAILER
+def damaged_copies(snapshot: bytes, *, stride: int) -> Iterator[tuple[str, bytes]]:
+    """Yield a description and a damaged copy for each kind of damage, applied to one in `stride` pages."""
+    rng = random.Random(3)
+    end = len(snapshot) - TRAILER_BYTES
 
-    def flipped(at: int) -> bytes:
-        return replaced(snapshot, at, bytes([snapshot[at] ^ 1 << chance.randrange(8)]))
+    def flip_bit(offset: int) -> bytes:
+        return overwrite(snapshot, offset, bytes([snapshot[offset] ^ 1 << rng.randrange(8)]))
 
-    for page in range(0, end, PAGE * stride):
-        other, inside = chance.randrange(0, end, PAGE), page + chance.randrange(1, PAGE - 64)
-        ours, theirs = snapshot[page : page + PAGE], snapshot[other : other + PAGE]
-        yield "one bit in each page", flipped(page + chance.randrange(PAGE))
-        yield "one bit in each page header", flipped(page + chance.randrange(16))
-        yield "some bytes zeroed in each page", replaced(snapshot, inside, bytes(chance.randrange(8, 64)))
-        yield "each page zeroed", replaced(snapshot, page, bytes(PAGE))
-        yield "each page swapped with another", replaced(replaced(snapshot, page, theirs), other, ours)
-        yield "each page written over the next", replaced(snapshot, min(page + PAGE, end - PAGE), ours)
-        yield "cut at each page boundary", snapshot[:page]
-        yield "cut at odd places", snapshot[:inside]
-        yield "cut to look like a trailer", snapshot[: page + 512 + TRAILER]
-        yield "bytes put in", snapshot[:inside] + b"\0" + snapshot[inside:]
-        yield "pages put in", snapshot[:page] + bytes(PAGE) + snapshot[page:]
-    for body in (
-        *map(flipped, range(end, len(snapshot))),
-        snapshot[:end],
-        snapshot[:end] + bytes(TRAILER),
-        snapshot[:-1],
-    ):
-        yield "trailer: each byte, cut off, zeroed", body
+    for start in range(0, end, PAGE_BYTES * stride):
+        other_start = rng.randrange(0, end, PAGE_BYTES)
+        inside = start + rng.randrange(1, PAGE_BYTES - 64)
+        page = snapshot[start : start + PAGE_BYTES]
+        other_page = snapshot[other_start : other_start + PAGE_BYTES]
+        yield "bit flipped in a page", flip_bit(start + rng.randrange(PAGE_BYTES))
+        yield "bit flipped in a page header", flip_bit(start + rng.randrange(16))
+        yield "bytes zeroed", overwrite(snapshot, inside, bytes(rng.randrange(8, 64)))
+        yield "page zeroed", overwrite(snapshot, start, bytes(PAGE_BYTES))
+        yield "pages swapped", overwrite(overwrite(snapshot, start, other_page), other_start, page)
+        yield "page copied over the next", overwrite(snapshot, min(start + PAGE_BYTES, end - PAGE_BYTES), page)
+        yield "truncated at a page boundary", snapshot[:start]
+        yield "truncated inside a page", snapshot[:inside]
+        yield "truncated to a size that implies a trailer", snapshot[: start + 512 + TRAILER_BYTES]
+        yield "byte inserted", snapshot[:inside] + b"\0" + snapshot[inside:]
+        yield "page inserted", snapshot[:start] + bytes(PAGE_BYTES) + snapshot[start:]
+    for offset in range(end, len(snapshot)):
+        yield "bit flipped in the trailer", flip_bit(offset)
+    yield "trailer removed", snapshot[:end]
+    yield "trailer zeroed", snapshot[:end] + bytes(TRAILER_BYTES)
+    yield "trailer truncated", snapshot[:-1]
 
 
 @pytest.mark.parametrize("stride", [pytest.param(4, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.matrix)])
-def test_every_damage_is_reported_by_the_digest_and_a_missing_end_by_the_reader_alone(stride: int) -> None:
-    """The digest covers every byte, but a database that was copied from a data directory has none."""
+def test_detects_all_damage_and_detects_truncation_without_the_trailer(stride: int) -> None:
+    """The trailer covers every byte, but a database that was copied from a data directory has no trailer."""
     snapshot = BoltFile(busy_history().buckets()).sealed()
 
-    for kind, body in damaged(snapshot, stride=stride):
-        found = examine(body, check_trailer=True)
-        by_digest = found.trailer.matches is False or not found.trailer.present
-        by_reader = any(not finding.code.startswith("trailer.") for finding in found.findings)
-        assert body == snapshot or by_reader or (by_digest and not kind.startswith("cut")), kind
+    for description, body in damaged_copies(snapshot, stride=stride):
+        examination = examine(body, check_trailer=True)
+
+        has_bad_trailer = examination.trailer.matches is False or not examination.trailer.present
+        has_bad_structure = any(not finding.code.startswith("trailer.") for finding in examination.findings)
+        if len(body) < len(snapshot) - TRAILER_BYTES:
+            assert has_bad_structure, description
+        elif body != snapshot:
+            assert has_bad_structure or has_bad_trailer, description

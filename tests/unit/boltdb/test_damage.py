@@ -1,9 +1,8 @@
-"""Each kind of damage has a code of its own, says where it is, and keeps wrong numbers from being stated."""
+"""Tests that each kind of damage is reported with its code and location, and that no wrong status is returned."""
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
@@ -11,283 +10,516 @@ import pytest
 from etcd_dr.boltdb import examine, hash_kv, iter_records
 from etcd_dr.domain.database import DamageSeverity, Examination
 from etcd_dr.errors import SnapshotDamaged
-from fakes.bolt_file import BRANCH, FREELIST, LEAF, BoltFile, Content, Shape
+from fakes.bolt_file import BRANCH, FREELIST, HEADER, LEAF, BoltFile, Content, PageView, Shape
 from fakes.etcd_history import EtcdHistory, key_value, revision_key
-from rows import bend, rows
 
 SHAPE = Shape(leaf_records=4, branch_children=4, free_pages=3)
-KEY = b"key"
+KEY_BUCKET = b"key"
+
+# A revision key has an 8-byte main revision, an underscore and an 8-byte sub-revision. The value follows the key.
+UNDERSCORE_OFFSET = 8
+KEY_BYTES = 17
 
 
-class Sixty(BoltFile):
-    """A file of sixty keys. Orders bend `leaf` and `branch`, two pages in the middle of its tree."""
-
-    def __init__(self, shape: Shape = SHAPE) -> None:
-        history = EtcdHistory()
-        for number in range(60):
-            history.put(b"/key/%02d" % number, bytes(30))
-        super().__init__(history.buckets(), shape)
-        self.leaf, self.meta0, self.meta1 = self.page(self.leaves(KEY)[3]), self.page(0), self.page(1)
-        self.branch, self.first_leaf = self.page(self.branches(KEY)[:2][-1]), self.page(self.leaves(KEY)[0])
-
-    def patch(self, at: int, raw: bytes) -> None:
-        self.data[at : at + len(raw)] = raw
-
-    def zero(self, *pages: str) -> None:
-        for page in pages:
-            self.patch(getattr(self, page).offset, bytes(4096))
-
-    def write(self, page: str, element: int, at: int, *raw: int) -> None:
-        """Write bytes so far behind where the key of an element begins; a revision has 17."""
-        self.patch(getattr(self, page).key_offset(element) + at, bytes(raw))
-
-    def swap_keys(self, page: str) -> None:
-        """Exchange two keys in place, so that layout stays right and order does not."""
-        first, second = (self.data[at : at + 17] for at in map(getattr(self, page).key_offset, (0, 1)))
-        self.write(page, 0, 0, *second)
-        self.write(page, 1, 0, *first)
-
-    def add(self, element: int, *, flags: int = 0, position: int = 0, key_size: int = 0, value_size: int = 0) -> None:
-        more = (flags, position, key_size, value_size)
-        self.leaf.set_element(element, *map(sum, zip(self.leaf.element(element), more, strict=True)))
-
-    def point_to(self, child: int | str) -> None:
-        page_id = child if isinstance(child, int) else getattr(self, child).page_id
-        self.branch.set_element(1, *self.branch.element(1)[:2], page_id)
-
-    def metas(self, **fields: int | str) -> None:
-        for number in (0, 1):
-            self.write_meta(number, **{name: getattr(self, str(value), value) for name, value in fields.items()})
-
-    def resize(self, by_bytes: int) -> None:
-        self.data[:] = (self.data + bytes(4096))[: len(self.data) + by_bytes]
+def build_file(shape: Shape = SHAPE) -> BoltFile:
+    """Return an intact database with 60 keys."""
+    history = EtcdHistory()
+    for number in range(60):
+        history.put(b"/key/%02d" % number, bytes(30))
+    return BoltFile(history.buckets(), shape)
 
 
-LOSSES = {
-    "leaf zeroed": ("page.self_id", "zero leaf"),
-    "leaf of another type": ("page.type", f"leaf.flags={FREELIST}"),
-    "two types at once": ("page.type", f"leaf.flags={BRANCH | LEAF}"),
-    "wrong self id": ("page.self_id", "leaf.page_id=9999"),
-    "count beyond the page": ("page.count", "leaf.count=60_000"),
-    "count below the table": ("page.count", "leaf.count=2"),
-    "branch count below the table": ("page.count", "branch.count=2"),
-    "leaf emptied": ("page.empty", "leaf.count=0"),
-    "overflow beyond the file": ("page.overflow", "leaf.overflow=0xFFFFFFFF"),
-    "overflow over a neighbour": ("page.shared", "leaf.overflow=1"),
-    "element beyond the page": ("element.bounds", "add 3 value_size=5000"),
-    "elements that overlap": ("element.overlap", "add 1 position=-10"),
-    "child far outside": ("page.out_of_bounds", f"point_to {1 << 63}"),
-    "child is a meta page": ("page.out_of_bounds", "point_to 1"),
-    "child twice": ("page.shared", "point_to first_leaf"),
-    "child is its own parent": ("page.shared", "point_to branch"),
-    "end cut off": ("file.truncated", "resize -4096"),
-    "end cut off inside a page": ("file.truncated", "resize -100"),
-    "both metas zeroed": ("meta.magic", "zero meta0 meta1"),
-    "root beyond the file": ("meta.root", "metas root=high_water"),
-    "unknown version": ("meta.version", "metas version=3"),
-    "absurd page size": ("meta.page_size", f"metas page_size={1 << 31}"),
-    "page size of no power": ("meta.page_size", "metas page_size=4097"),
-    "key of 16 bytes": ("key.malformed", "add 0 key_size=-1 value_size=1"),
-    "no separator in a key": ("key.malformed", "write leaf 0 8 0x2D"),
-    "negative revision": ("key.malformed", "write leaf 1 0 0xFF"),
-    "bucket among records": ("record.bucket", "add 0 flags=1"),
-}
-ERRORS = {
-    "records out of order": ("key.order", "swap_keys leaf"),
-    "separators out of order": ("key.order", "swap_keys branch"),
-    "separator above its page": ("key.order", "write branch 1 7 0xF0"),
-    "record below its separator": ("key.order", "write leaf 0 6 0 1"),
-    "record above the next separator": ("key.order", "write leaf 3 6 1 1"),
-    "separator is no revision": ("key.malformed", "write branch 1 8 0x2D"),
-    "unknown element flag": ("element.flags", "add 0 flags=8"),
-    "record that is no protobuf": ("record.malformed", "write leaf 0 17 0x0F"),
-    "record whose key runs over": ("record.malformed", "write leaf 0 18 0x7F"),
-    "record of another revision": ("record.implausible", "write leaf 0 29 1"),
-}
-WARNINGS = {
-    "first meta zeroed": ("meta.magic", "zero meta0"),
-    "second meta zeroed": ("meta.magic", "zero meta1"),
-    "bit in the newer meta": ("meta.checksum", "patch 40 [0x55]"),
-    "meta page with a wrong id": ("page.self_id", "meta1.page_id=5"),
-    "meta page with a wrong type": ("page.type", f"meta0.flags={LEAF}"),
-    "bytes before the trailer": ("file.excess", "resize 4096"),
-}
+@pytest.fixture
+def file() -> BoltFile:
+    return build_file()
 
 
-def codes(examination: Examination) -> set[str]:
+@pytest.fixture
+def leaf(file: BoltFile) -> PageView:
+    """Return a leaf in the middle of the tree of `file`."""
+    return file.page(file.leaves(KEY_BUCKET)[3])
+
+
+@pytest.fixture
+def branch(file: BoltFile) -> PageView:
+    """Return a branch in the middle of the tree of `file`."""
+    return file.page(file.branches(KEY_BUCKET)[1])
+
+
+def swap_first_two_keys(page: PageView) -> None:
+    first, second = (page.data[start : start + KEY_BYTES] for start in (page.key_offset(0), page.key_offset(1)))
+    page.overwrite_record(0, offset=0, data=second)
+    page.overwrite_record(1, offset=0, data=first)
+
+
+def add_to_element(
+    leaf: PageView, index: int, *, flags: int = 0, position: int = 0, key_size: int = 0, value_size: int = 0
+) -> None:
+    """Add the given amounts to the fields of a leaf element."""
+    deltas = (flags, position, key_size, value_size)
+    leaf.set_element(index, *(value + delta for value, delta in zip(leaf.element(index), deltas, strict=True)))
+
+
+def set_second_child(branch: PageView, page_id: int) -> None:
+    position, key_size, _ = branch.element(1)
+    branch.set_element(1, position, key_size, page_id)
+
+
+def error_codes(examination: Examination) -> set[str]:
     return {finding.code for finding in examination.errors}
 
 
-@rows("code, orders", LOSSES)
-def test_damage_that_hides_records_is_an_error_without_numbers(code: str, orders: str) -> None:
-    examination = examine(bend(Sixty(), orders).sealed())
+def assert_error_without_status(file: BoltFile, code: str) -> None:
+    """Check for damage that makes records unreadable, so that any status would be wrong."""
+    examination = examine(file.sealed())
+    assert code in error_codes(examination)
+    assert not examination.is_intact
+    assert examination.status is None
 
-    assert (code in codes(examination), examination.status, examination.is_intact) == (True, None, False)
+
+def assert_error_with_partial_status(file: BoltFile, code: str) -> None:
+    """Check for damage that leaves all records readable, but makes the live key count and HashKV unreliable."""
+    examination = examine(file.sealed(), with_hash_kv=True, with_usage=True)
+    assert code in error_codes(examination)
+    assert not examination.is_intact
+    assert examination.status.live_key_count is None
+    assert examination.status.hash_kv is None
 
 
-@rows("code, orders", ERRORS)
-def test_damage_to_what_could_be_read_is_an_error_with_numbers(code: str, orders: str) -> None:
-    """Every record was read, so etcd's hash can be stated; live keys and HashKV cannot."""
-    examination = examine(bend(Sixty(), orders).sealed(), with_hash_kv=True, with_usage=True)
+def assert_only_warning(file: BoltFile, code: str) -> None:
+    """Check for harmless damage, which gives the same hashes and key count as the undamaged file."""
+    examination = examine(file.sealed(), with_hash_kv=True)
+    undamaged = examine(build_file().sealed(), with_hash_kv=True)
+    assert {(finding.code, finding.severity) for finding in examination.findings} == {(code, DamageSeverity.WARNING)}
+    assert examination.is_intact
+    assert examination.status.status_hash == undamaged.status.status_hash
+    assert examination.status.hash_kv == undamaged.status.hash_kv
+    assert examination.status.live_key_count == 60
 
-    assert (code in codes(examination), examination.is_intact) == (True, False)
-    assert (examination.status.live_key_count, examination.status.hash_kv) == (None, None)
+
+def test_detects_a_zeroed_leaf(file: BoltFile, leaf: PageView) -> None:
+    file.zero_page(leaf.page_id)
+
+    assert_error_without_status(file, "page.self_id")
+
+
+@pytest.mark.parametrize("flags", [pytest.param(FREELIST, id="freelist"), pytest.param(BRANCH | LEAF, id="two types")])
+def test_detects_a_wrong_page_type(file: BoltFile, leaf: PageView, flags: int) -> None:
+    leaf.flags = flags
+
+    assert_error_without_status(file, "page.type")
+
+
+def test_detects_a_wrong_page_id(file: BoltFile, leaf: PageView) -> None:
+    leaf.page_id = 9999
+
+    assert_error_without_status(file, "page.self_id")
+
+
+@pytest.mark.parametrize("count", [pytest.param(60_000, id="too high"), pytest.param(2, id="too low")])
+def test_detects_a_wrong_element_count_in_a_leaf(file: BoltFile, leaf: PageView, count: int) -> None:
+    leaf.count = count
+
+    assert_error_without_status(file, "page.count")
+
+
+def test_detects_a_wrong_element_count_in_a_branch(file: BoltFile, branch: PageView) -> None:
+    branch.count = 2
+
+    assert_error_without_status(file, "page.count")
+
+
+def test_detects_an_empty_leaf(file: BoltFile, leaf: PageView) -> None:
+    leaf.count = 0
+
+    assert_error_without_status(file, "page.empty")
+
+
+def test_detects_overflow_past_the_end_of_the_file(file: BoltFile, leaf: PageView) -> None:
+    leaf.overflow = 0xFFFFFFFF
+
+    assert_error_without_status(file, "page.overflow")
+
+
+def test_detects_overflow_into_the_next_page(file: BoltFile, leaf: PageView) -> None:
+    leaf.overflow = 1
+
+    assert_error_without_status(file, "page.shared")
+
+
+def test_detects_an_element_that_exceeds_its_page(file: BoltFile, leaf: PageView) -> None:
+    add_to_element(leaf, 3, value_size=5000)
+
+    assert_error_without_status(file, "element.bounds")
+
+
+def test_detects_overlapping_elements(file: BoltFile, leaf: PageView) -> None:
+    add_to_element(leaf, 1, position=-10)
+
+    assert_error_without_status(file, "element.overlap")
+
+
+@pytest.mark.parametrize("page_id", [pytest.param(1 << 63, id="outside the file"), pytest.param(1, id="meta page")])
+def test_detects_a_child_that_is_out_of_bounds(file: BoltFile, branch: PageView, page_id: int) -> None:
+    set_second_child(branch, page_id)
+
+    assert_error_without_status(file, "page.out_of_bounds")
+
+
+def test_detects_a_page_with_two_parents(file: BoltFile, branch: PageView) -> None:
+    set_second_child(branch, file.leaves(KEY_BUCKET)[0])
+
+    assert_error_without_status(file, "page.shared")
+
+
+def test_detects_a_branch_that_is_its_own_child(file: BoltFile, branch: PageView) -> None:
+    set_second_child(branch, branch.page_id)
+
+    assert_error_without_status(file, "page.shared")
 
 
 @pytest.mark.parametrize(
-    ("code", "file"),
-    [
-        *((code, bend(Sixty(), orders)) for code, orders in WARNINGS.values()),
-        ("page.layout", Sixty(replace(SHAPE, padding=5))),
-    ],
-    ids=[*WARNINGS, "gaps of another writer"],
+    "missing_bytes", [pytest.param(4096, id="at a page boundary"), pytest.param(100, id="inside a page")]
 )
-def test_damage_that_costs_nothing_is_a_warning(code: str, file: Sixty) -> None:
-    """One sound meta is enough, and the numbers are those of the undamaged file."""
-    found, sound = (examine(each.sealed(), with_hash_kv=True) for each in (file, Sixty()))
+def test_detects_a_truncated_file(file: BoltFile, missing_bytes: int) -> None:
+    del file.data[-missing_bytes:]
 
-    assert ({(each.code, each.severity) for each in found.findings}, found.is_intact) == (
-        {(code, DamageSeverity.WARNING)},
-        True,
-    )
-    assert (found.status.status_hash, found.status.hash_kv) == (sound.status.status_hash, sound.status.hash_kv)
-    assert found.status.live_key_count == 60
+    assert_error_without_status(file, "file.truncated")
 
 
-def test_findings_say_where_and_one_damaged_page_hides_no_other() -> None:
-    file = bend(Sixty(), "leaf.flags=0; first_leaf.page_id=1")
+def test_detects_that_both_meta_pages_are_zeroed(file: BoltFile) -> None:
+    file.zero_page(0)
+    file.zero_page(1)
 
-    found = {finding.code: finding.location for finding in examine(file.sealed()).errors}
-
-    assert (found["page.type"], "page.self_id" in found) == (f"bucket key, page {file.leaf.page_id}", True)
-
-
-FREELISTS = {
-    "a page in use": (lambda file: [*file.free, file.leaf.page_id], "freelist.reachable"),
-    "a page twice": (lambda file: [*file.free, file.free[0]], "freelist.double"),
-    "a page neither free nor in use": (lambda file: file.free[1:], "freelist.leaked"),
-    "a page outside": (lambda file: [*file.free, 1 << 40], "freelist.bounds"),
-    "a meta page": (lambda file: [*file.free, 0], "freelist.bounds"),
-}
+    assert_error_without_status(file, "meta.magic")
 
 
-@rows("listed, code", FREELISTS)
-def test_synced_freelist_must_be_exact_as_for_bbolts_own_check(listed: Callable[[Sixty], list[int]], code: str) -> None:
-    file = Sixty(Shape(leaf_records=4, free_pages=3, synced_freelist=True))
-    page, entries = file.page(file.freelist), listed(file)
-    file.patch(page.offset + 16, struct.pack(f"<{len(entries)}Q", *entries))
+def test_detects_a_root_outside_the_file(file: BoltFile) -> None:
+    file.write_both_metas(root=file.high_water)
+
+    assert_error_without_status(file, "meta.root")
+
+
+def test_detects_an_unknown_format_version(file: BoltFile) -> None:
+    file.write_both_metas(version=3)
+
+    assert_error_without_status(file, "meta.version")
+
+
+@pytest.mark.parametrize(
+    "page_size", [pytest.param(1 << 31, id="too large"), pytest.param(4097, id="not a power of two")]
+)
+def test_detects_an_invalid_page_size(file: BoltFile, page_size: int) -> None:
+    file.write_both_metas(page_size=page_size)
+
+    assert_error_without_status(file, "meta.page_size")
+
+
+def test_detects_a_revision_key_that_is_too_short(file: BoltFile, leaf: PageView) -> None:
+    add_to_element(leaf, 0, key_size=-1, value_size=1)
+
+    assert_error_without_status(file, "key.malformed")
+
+
+def test_detects_a_revision_key_without_an_underscore(file: BoltFile, leaf: PageView) -> None:
+    leaf.overwrite_record(0, offset=UNDERSCORE_OFFSET, data=b"-")
+
+    assert_error_without_status(file, "key.malformed")
+
+
+def test_detects_a_negative_revision(file: BoltFile, leaf: PageView) -> None:
+    leaf.overwrite_record(1, offset=0, data=b"\xff")
+
+    assert_error_without_status(file, "key.malformed")
+
+
+def test_detects_a_nested_bucket_in_the_key_bucket(file: BoltFile, leaf: PageView) -> None:
+    add_to_element(leaf, 0, flags=1)
+
+    assert_error_without_status(file, "record.bucket")
+
+
+def test_detects_unsorted_leaf_keys(file: BoltFile, leaf: PageView) -> None:
+    swap_first_two_keys(leaf)
+
+    assert_error_with_partial_status(file, "key.order")
+
+
+def test_detects_unsorted_branch_keys(file: BoltFile, branch: PageView) -> None:
+    swap_first_two_keys(branch)
+
+    assert_error_with_partial_status(file, "key.order")
+
+
+def test_detects_a_branch_key_above_the_keys_of_its_child(file: BoltFile, branch: PageView) -> None:
+    branch.overwrite_record(1, offset=0, data=revision_key(240, 0))
+
+    assert_error_with_partial_status(file, "key.order")
+
+
+def test_detects_a_leaf_key_below_its_branch_key(file: BoltFile, leaf: PageView) -> None:
+    leaf.overwrite_record(0, offset=0, data=revision_key(1, 0))
+
+    assert_error_with_partial_status(file, "key.order")
+
+
+def test_detects_a_leaf_key_above_the_next_branch_key(file: BoltFile, leaf: PageView) -> None:
+    leaf.overwrite_record(3, offset=0, data=revision_key(257, 0))
+
+    assert_error_with_partial_status(file, "key.order")
+
+
+def test_detects_a_branch_key_that_is_not_a_revision(file: BoltFile, branch: PageView) -> None:
+    branch.overwrite_record(1, offset=UNDERSCORE_OFFSET, data=b"-")
+
+    assert_error_with_partial_status(file, "key.malformed")
+
+
+def test_detects_an_unknown_element_flag(file: BoltFile, leaf: PageView) -> None:
+    add_to_element(leaf, 0, flags=8)
+
+    assert_error_with_partial_status(file, "element.flags")
+
+
+def test_detects_a_record_with_invalid_protobuf(file: BoltFile, leaf: PageView) -> None:
+    leaf.overwrite_record(0, offset=KEY_BYTES, data=b"\x0f")
+
+    assert_error_with_partial_status(file, "record.malformed")
+
+
+def test_detects_a_key_length_that_exceeds_the_record(file: BoltFile, leaf: PageView) -> None:
+    leaf.overwrite_record(0, offset=KEY_BYTES + 1, data=b"\x7f")
+
+    assert_error_with_partial_status(file, "record.malformed")
+
+
+def test_detects_a_wrong_mod_revision(file: BoltFile, leaf: PageView) -> None:
+    mod_revision_offset = KEY_BYTES + 12
+    leaf.overwrite_record(0, offset=mod_revision_offset, data=b"\x01")
+
+    assert_error_with_partial_status(file, "record.implausible")
+
+
+@pytest.mark.parametrize("page_id", [pytest.param(0, id="first"), pytest.param(1, id="second")])
+def test_tolerates_one_zeroed_meta_page(file: BoltFile, page_id: int) -> None:
+    file.zero_page(page_id)
+
+    assert_only_warning(file, "meta.magic")
+
+
+def test_tolerates_a_corrupt_byte_in_the_newer_meta_page(file: BoltFile) -> None:
+    file.data[40] = 0x55
+
+    assert_only_warning(file, "meta.checksum")
+
+
+def test_tolerates_a_meta_page_with_a_wrong_id(file: BoltFile) -> None:
+    file.page(1).page_id = 5
+
+    assert_only_warning(file, "page.self_id")
+
+
+def test_tolerates_a_meta_page_with_a_wrong_type(file: BoltFile) -> None:
+    file.page(0).flags = LEAF
+
+    assert_only_warning(file, "page.type")
+
+
+def test_tolerates_extra_bytes_before_the_trailer(file: BoltFile) -> None:
+    file.data.extend(bytes(4096))
+
+    assert_only_warning(file, "file.excess")
+
+
+def test_tolerates_padding_inside_pages() -> None:
+    file = build_file(replace(SHAPE, padding=5))
+
+    assert_only_warning(file, "page.layout")
+
+
+def test_reports_every_damaged_page_with_its_location(file: BoltFile, leaf: PageView) -> None:
+    leaf.flags = 0
+    file.page(file.leaves(KEY_BUCKET)[0]).page_id = 1
+
+    locations = {finding.code: finding.location for finding in examine(file.sealed()).errors}
+
+    assert locations["page.type"] == f"bucket key, page {leaf.page_id}"
+    assert "page.self_id" in locations
+
+
+WITH_FREELIST = Shape(leaf_records=4, free_pages=3, synced_freelist=True)
+
+
+def write_freelist(file: BoltFile, entries: list[int]) -> None:
+    page = file.page(file.freelist)
+    struct.pack_into(f"<{len(entries)}Q", file.data, page.offset + HEADER, *entries)
     page.count = len(entries)
 
+
+def assert_freelist_error(file: BoltFile, code: str) -> None:
+    """Check that an inexact freelist is an error, as in `bbolt check`, and that the status is still available."""
     examination = examine(file.sealed())
+    assert error_codes(examination) == {code}
+    assert examination.status is not None
 
-    assert (codes(examination), examination.status is not None) == ({code}, True)
+
+def test_detects_a_free_page_that_is_in_use() -> None:
+    file = build_file(WITH_FREELIST)
+    write_freelist(file, [*file.free, file.leaves(KEY_BUCKET)[3]])
+
+    assert_freelist_error(file, "freelist.reachable")
 
 
-@pytest.mark.parametrize(("count", "found"), [(0, set()), (1 << 60, {"freelist.count"})])
-def test_long_freelist_has_its_count_in_the_first_entry(count: int, found: set[str]) -> None:
-    """From 65535 entries on the page's own count is a mark; an absurd real count is an error."""
-    file = Sixty(Shape(page_size=1024, synced_freelist=True, free_pages=0))
+def test_detects_a_page_that_is_freed_twice() -> None:
+    file = build_file(WITH_FREELIST)
+    write_freelist(file, [*file.free, file.free[0]])
+
+    assert_freelist_error(file, "freelist.double")
+
+
+def test_detects_a_page_that_is_neither_free_nor_in_use() -> None:
+    file = build_file(WITH_FREELIST)
+    write_freelist(file, file.free[1:])
+
+    assert_freelist_error(file, "freelist.leaked")
+
+
+@pytest.mark.parametrize("page_id", [pytest.param(1 << 40, id="outside the file"), pytest.param(0, id="meta page")])
+def test_detects_a_free_page_that_is_out_of_bounds(page_id: int) -> None:
+    file = build_file(WITH_FREELIST)
+    write_freelist(file, [*file.free, page_id])
+
+    assert_freelist_error(file, "freelist.bounds")
+
+
+@pytest.mark.parametrize(
+    ("count", "expected_codes"),
+    [pytest.param(0, set(), id="valid"), pytest.param(1 << 60, {"freelist.count"}, id="too large")],
+)
+def test_long_freelist_has_its_count_in_the_first_entry(count: int, expected_codes: set[str]) -> None:
+    """For 65,535 or more entries, bbolt writes the marker 0xFFFF to the count in the page header."""
+    file = build_file(Shape(page_size=1024, synced_freelist=True, free_pages=0))
+    write_freelist(file, [count])
     file.page(file.freelist).count = 0xFFFF
-    file.patch(file.page(file.freelist).offset + 16, struct.pack("<Q", count))
 
-    assert codes(examine(file.sealed())) == found
-
-
-def examined(change: dict[bytes, Content | bytes]) -> Examination:
-    return examine(BoltFile(EtcdHistory().buckets() | change).sealed())
+    assert error_codes(examine(file.sealed())) == expected_codes
 
 
-MALFORMED: dict[str, dict[bytes, Content | bytes]] = {
-    "member is no JSON": {b"members": {b"2f": b"{"}},
-    "member is JSON of another kind": {b"members": {b"2f": b"[1]"}},
-    "member nested beyond reason": {b"members": {b"2f": b"[" * 100_000}},
-    "member of another id": {b"members": {b"2f": b'{"id": 1}'}},
-    "member with a number as name": {b"members": {b"2f": b'{"id": 47, "name": 1}'}},
-    "member key is no id": {b"members": {b"self": b'{"id": 1}'}},
-    "removed member key is no id": {b"members_removed": {b"/2f": b"removed"}},
-    "alarm is no protobuf": {b"alarm": {b"\x0f": b""}},
-    "auth neither on nor off": {b"auth": {b"authEnabled": b"yes"}},
-    "user is no protobuf": {b"authUsers": {b"root": b"\x0b"}},
-    "version is none": {b"cluster": {b"clusterVersion": b"new"}},
-    "lease of another id": {b"lease": {(1).to_bytes(8): b"\x08\x02"}},
-    "lease key too short": {b"lease": {b"\x01": b"\x08\x01"}},
-    "term of four bytes": {b"meta": {b"term": bytes(4)}},
-    "compaction at no revision": {b"meta": {b"scheduledCompactRev": b"100"}},
-    "storage version is binary": {b"meta": {b"storageVersion": b"\xff\xfe"}},
-}
+def examine_with_buckets(buckets: dict[bytes, Content | bytes]) -> Examination:
+    """Examine an empty database in which the given buckets are added or replaced."""
+    return examine(BoltFile(EtcdHistory().buckets() | buckets).sealed())
 
 
-@rows("change", MALFORMED)
-def test_malformed_records_of_small_buckets_are_errors(change: dict[bytes, Content | bytes]) -> None:
-    [finding] = examined(change).findings
+@pytest.mark.parametrize(
+    "buckets",
+    [
+        pytest.param({b"members": {b"2f": b"{"}}, id="member is invalid JSON"),
+        pytest.param({b"members": {b"2f": b"[1]"}}, id="member is a JSON array"),
+        pytest.param({b"members": {b"2f": b"[" * 100_000}}, id="member is nested too deeply"),
+        pytest.param({b"members": {b"2f": b'{"id": 1}'}}, id="member ID differs from its key"),
+        pytest.param({b"members": {b"2f": b'{"id": 47, "name": 1}'}}, id="member name is a number"),
+        pytest.param({b"members": {b"self": b'{"id": 1}'}}, id="member key is not an ID"),
+        pytest.param({b"members_removed": {b"/2f": b"removed"}}, id="removed member key is not an ID"),
+        pytest.param({b"alarm": {b"\x0f": b""}}, id="alarm is invalid protobuf"),
+        pytest.param({b"auth": {b"authEnabled": b"yes"}}, id="invalid authEnabled value"),
+        pytest.param({b"authUsers": {b"root": b"\x0b"}}, id="user is invalid protobuf"),
+        pytest.param({b"cluster": {b"clusterVersion": b"new"}}, id="invalid cluster version"),
+        pytest.param({b"lease": {(1).to_bytes(8): b"\x08\x02"}}, id="lease ID differs from its key"),
+        pytest.param({b"lease": {b"\x01": b"\x08\x01"}}, id="lease key is too short"),
+        pytest.param({b"meta": {b"term": bytes(4)}}, id="term is too short"),
+        pytest.param({b"meta": {b"scheduledCompactRev": b"100"}}, id="invalid compact revision"),
+        pytest.param({b"meta": {b"storageVersion": b"\xff\xfe"}}, id="storage version is binary"),
+    ],
+)
+def test_detects_a_malformed_metadata_record(buckets: dict[bytes, Content | bytes]) -> None:
+    [bucket_name] = buckets
+
+    [finding] = examine_with_buckets(buckets).findings
 
     assert finding.code == "record.malformed"
-    assert finding.location.startswith(f"bucket {next(iter(change)).decode()}, ")
+    assert finding.location.startswith(f"bucket {bucket_name.decode()}, ")
 
 
-SOUND, NAMELESS = (key_value(key, create=2, mod=2, version=1) for key in (b"/a", b""))
-RECORDS = {
-    "of another revision": (key_value(b"/a", create=2, mod=3, version=1), "record.implausible"),
-    "changed before it was made": (key_value(b"/a", create=3, mod=2, version=1), "record.implausible"),
-    "of a negative version": (key_value(b"/a", create=2, mod=2, version=-1), "record.implausible"),
-    "a put that looks like a deletion": (key_value(b"/a"), "record.implausible"),
-    "whose last key is empty": (key_value(b"/a") * 2 + NAMELESS, "record.malformed"),
-    "without a key": (NAMELESS, "record.malformed"),
-    "cut off": (SOUND[:-1], "record.malformed"),
-    "with a value that is cut off": (SOUND + b"\x2a\x05ab", "record.malformed"),
-    "with a field of no kind": (SOUND + b"\x33", "record.malformed"),
-}
+VALID_RECORD = key_value(b"/a", create=2, mod=2, version=1)
+RECORD_WITHOUT_KEY = key_value(b"", create=2, mod=2, version=1)
 
 
-@rows("stored, code", RECORDS)
-def test_key_values_must_be_what_etcd_writes(stored: bytes, code: str) -> None:
-    [finding] = examined({KEY: {revision_key(2, 0): stored}}).findings
+@pytest.mark.parametrize(
+    ("record", "code"),
+    [
+        pytest.param(key_value(b"/a", create=2, mod=3, version=1), "record.implausible", id="wrong mod revision"),
+        pytest.param(
+            key_value(b"/a", create=3, mod=2, version=1), "record.implausible", id="modified before it was created"
+        ),
+        pytest.param(key_value(b"/a", create=2, mod=2, version=-1), "record.implausible", id="negative version"),
+        pytest.param(key_value(b"/a"), "record.implausible", id="put with the content of a tombstone"),
+        pytest.param(
+            key_value(b"/a") * 2 + RECORD_WITHOUT_KEY, "record.malformed", id="last of several key fields is empty"
+        ),
+        pytest.param(RECORD_WITHOUT_KEY, "record.malformed", id="empty key"),
+        pytest.param(VALID_RECORD[:-1], "record.malformed", id="truncated record"),
+        pytest.param(VALID_RECORD + b"\x2a\x05ab", "record.malformed", id="truncated value"),
+        pytest.param(VALID_RECORD + b"\x33", "record.malformed", id="unsupported wire type"),
+    ],
+)
+def test_detects_an_invalid_key_value_record(record: bytes, code: str) -> None:
+    [finding] = examine_with_buckets({KEY_BUCKET: {revision_key(2, 0): record}}).findings
 
-    assert (finding.code, "revision 2_0" in finding.location) == (code, True)
+    assert finding.code == code
+    assert "revision 2_0" in finding.location
 
 
-def test_one_revision_stored_twice_is_out_of_order() -> None:
-    """A put and a deletion at the same revision cannot both be: bytewise they are in order all the same."""
-    content = {revision_key(2, 0): SOUND, revision_key(2, 0) + b"t": key_value(b"/a")}
+def test_detects_a_put_and_a_tombstone_with_the_same_revision() -> None:
+    """The two keys are in the correct byte order, but etcd never uses a revision twice."""
+    content = {revision_key(2, 0): VALID_RECORD, revision_key(2, 0) + b"t": key_value(b"/a")}
 
-    assert [finding.code for finding in examined({KEY: content}).findings] == ["key.order"]
-
-
-def test_file_of_another_program_is_named_as_such() -> None:
-    assert [each.code for each in examine(BoltFile({b"blobs": {b"a": b"1"}}).sealed()).findings] == ["bucket.missing"]
-    assert [each.code for each in examined({b"zz": b"loose"}).findings] == ["root.record"]
+    assert [finding.code for finding in examine_with_buckets({KEY_BUCKET: content}).findings] == ["key.order"]
 
 
-def test_nested_buckets_are_checked_to_the_last_page() -> None:
-    """etcd has none; where there are, their pages count as in use and their damage is found."""
+def test_detects_a_database_of_another_program() -> None:
+    assert [finding.code for finding in examine(BoltFile({b"blobs": {b"a": b"1"}}).sealed()).findings] == [
+        "bucket.missing"
+    ]
+    assert [finding.code for finding in examine_with_buckets({b"zz": b"loose"}).findings] == ["root.record"]
+
+
+def test_detects_damage_in_nested_buckets() -> None:
+    """etcd does not nest buckets. If a file has nested buckets, their pages count as in use and are checked."""
     outer = {b"inner": {b"%04d" % n: bytes(50) for n in range(200)}, b"z": b"1"}
     file = BoltFile(EtcdHistory().buckets() | {b"outer": outer}, SHAPE)
     assert examine(file.sealed()).is_intact
 
     file.page(file.leaves(b"outer/inner")[3]).flags = 0
 
-    assert "page.type" in codes(examine(file.sealed()))
+    assert "page.type" in error_codes(examine(file.sealed()))
 
 
 def test_missing_trailer_is_a_warning_and_a_wrong_one_an_error() -> None:
-    """A database from a data directory has none; one that does not match means other bytes than were sent."""
-    bare, wrong = (examine(Sixty().raw() + trailer, check_trailer=True) for trailer in (b"", bytes(32)))
-    unchecked = examine(Sixty().raw() + bytes(32))
+    """A database from a data directory has no trailer. A mismatch means that the bytes changed after etcd sent them."""
+    database = build_file().raw()
 
-    assert ([finding.code for finding in bare.findings], bare.is_intact) == (["trailer.absent"], True)
-    assert ([finding.code for finding in wrong.findings], wrong.is_intact) == (["trailer.mismatch"], False)
-    assert (unchecked.trailer.matches, unchecked.is_intact) == (None, True)
+    missing = examine(database, check_trailer=True)
+    wrong = examine(database + bytes(32), check_trailer=True)
+    unchecked = examine(database + bytes(32))
+
+    assert [finding.code for finding in missing.findings] == ["trailer.absent"]
+    assert missing.is_intact
+    assert [finding.code for finding in wrong.findings] == ["trailer.mismatch"]
+    assert not wrong.is_intact
+    assert unchecked.trailer.matches is None
+    assert unchecked.is_intact
 
 
-def test_records_are_listed_in_order_and_of_a_damaged_file_there_is_neither_a_list_nor_a_hash() -> None:
-    file = Sixty()
-    assert list(iter_records(file.sealed(), KEY)) == sorted(file.content[KEY].items())
+def test_lists_records_in_key_order(file: BoltFile) -> None:
+    assert list(iter_records(file.sealed(), KEY_BUCKET)) == sorted(file.content[KEY_BUCKET].items())
 
-    file.leaf.flags = 0
+
+def test_listing_or_hashing_a_damaged_bucket_fails(file: BoltFile, leaf: PageView) -> None:
+    leaf.flags = 0
 
     assert list(iter_records(file.sealed(), b"nothing")) == []
     with pytest.raises(SnapshotDamaged):
-        list(iter_records(file.sealed(), KEY))
-    with pytest.raises(SnapshotDamaged) as refusal:
+        list(iter_records(file.sealed(), KEY_BUCKET))
+    with pytest.raises(SnapshotDamaged) as raised:
         hash_kv(file.sealed())
-    assert refusal.value.context["code"] == "page.type"
+    assert raised.value.context["code"] == "page.type"

@@ -1,4 +1,4 @@
-"""What an examination says of whole files, whatever their shape."""
+"""Tests the results of `examine` for intact files with different page layouts."""
 
 from __future__ import annotations
 
@@ -16,47 +16,51 @@ from etcd_dr.errors import FileUnreadable
 from fakes.bolt_file import BoltFile, Content, Shape
 from fakes.etcd_history import MEMBER_ID, EtcdHistory, revision_key, status_hash
 from fakes.written_databases import SHAPES, busy_history
-from rows import rows
 
 
-def assert_read_as_written(history: EtcdHistory, shape: Shape, *, compacted: int) -> None:
-    """Hash, revisions and counts depend on the content alone; layout shows in pages only."""
+def assert_status_matches_history(history: EtcdHistory, shape: Shape, *, compacted: int) -> None:
+    """Check the status. Hashes, revisions and record counts must not depend on the page layout."""
     file = BoltFile(history.buckets(), shape)
 
     examination = examine(file.sealed(), with_hash_kv=True, check_trailer=True)
 
     status = examination.status
-    assert (examination.findings, examination.is_intact) == ((), True)
-    assert (status.status_hash, status.current_revision) == (status_hash(history.buckets()), history.revision)
-    assert (status.live_key_count, status.key_record_count) == (len(history.live_keys()), len(history.records))
+    assert examination.findings == ()
+    assert examination.is_intact
+    assert status.status_hash == status_hash(history.buckets())
+    assert status.current_revision == history.revision
+    assert status.live_key_count == len(history.live_keys())
+    assert status.key_record_count == len(history.records)
     assert status.record_count == sum(map(len, history.buckets().values()))
     assert status.hash_kv.hash == history.hash_kv(history.revision, compacted)
-    assert (status.page_size, status.txid) == (shape.page_size, shape.txid)
+    assert status.page_size == shape.page_size
+    assert status.txid == shape.txid
     assert status.total_size_bytes == file.high_water * shape.page_size == len(file.raw())
-    assert (status.free_page_count, status.freelist_synced) == (len(file.free), shape.synced_freelist)
+    assert status.free_page_count == len(file.free)
+    assert status.freelist_synced == shape.synced_freelist
     assert status.in_use_bytes == (file.high_water - len(file.free)) * shape.page_size
     if compacted > 0:
         assert status.revision - 100 == status.compact_revision == status.finished_compact_revision == compacted
 
 
-@rows("shape", SHAPES)
-def test_numbers_are_etcds_whatever_the_shape(shape: Shape) -> None:
+@pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES.keys())
+def test_status_of_a_compacted_database_matches_its_history(shape: Shape) -> None:
     history = busy_history()
     history.put(b"/large", bytes(100_000))
     history.compact(history.revision - 100)
 
-    assert_read_as_written(history, shape, compacted=history.revision - 100)
+    assert_status_matches_history(history, shape, compacted=history.revision - 100)
 
 
 @given(
     st.builds(busy_history, st.integers(0, 1 << 30), writes=st.integers(0, 120)),
     st.builds(Shape, st.sampled_from([1024, 4096]), st.integers(1, 9), st.integers(2, 5), inline=..., uneven=...),
 )
-def test_any_history_in_any_shape_is_read_as_written(history: EtcdHistory, shape: Shape) -> None:
-    assert_read_as_written(history, shape, compacted=-1)
+def test_status_matches_any_history_in_any_layout(history: EtcdHistory, shape: Shape) -> None:
+    assert_status_matches_history(history, shape, compacted=-1)
 
 
-def test_small_buckets_are_understood() -> None:
+def test_parses_the_metadata_buckets() -> None:
     content: dict[bytes, Content | bytes] = {
         **EtcdHistory().buckets(),
         b"alarm": {b"\x08\x07\x10\x01": b"", b"\x08\x07\x10\x09": b""},
@@ -82,28 +86,38 @@ def test_small_buckets_are_understood() -> None:
     assert status.removed_member_ids == (0x2F,)
     assert status.alarms == (Alarm(7, "NOSPACE"), Alarm(7, "alarm-9"))
     assert status.auth_enabled
-    assert (status.cluster_version, status.storage_version) == ("3.6.0", "3.6.0")
-    assert (status.consistent_index, status.term, status.lease_count) == (12, 3, 1)
-    assert (status.compact_revision, status.scheduled_compact_revision) == (9, 9)
-    assert (status.revision, status.current_revision) == (0, 9)
+    assert status.cluster_version == "3.6.0"
+    assert status.storage_version == "3.6.0"
+    assert status.consistent_index == 12
+    assert status.term == 3
+    assert status.lease_count == 1
+    assert status.compact_revision == 9
+    assert status.scheduled_compact_revision == 9
+    assert status.revision == 0
+    assert status.current_revision == 9
 
 
-@pytest.mark.parametrize(("target", "left"), [("3.4.0", None), ("3.5.0", "3.5.0"), ("nonsense", "nonsense")])
-def test_downgrade_that_keeps_35_from_starting_is_ended_in_its_place(target: str, left: str | None) -> None:
-    """One from 3.6 to 3.5 harms no start, and stays as it is. No other byte changes."""
+@pytest.mark.parametrize(
+    ("target", "remaining_target"), [("3.4.0", None), ("3.5.0", "3.5.0"), ("nonsense", "nonsense")]
+)
+def test_cancels_only_a_downgrade_to_3_4(target: str, remaining_target: str | None) -> None:
+    """A pending downgrade to 3.4 prevents etcd 3.5 from starting, while one from 3.6 to 3.5 is harmless.
+
+    The record is patched in place.
+    """
     record = b'{"target-version":"%s","enabled":true}' % target.encode()
-    whole = BoltFile({**EtcdHistory().buckets(), b"cluster": {b"downgrade": record}}).sealed()
+    snapshot = BoltFile({**EtcdHistory().buckets(), b"cluster": {b"downgrade": record}}).sealed()
 
-    ended = end_of_downgrade(whole)
-    at, body = ended or (0, whole[:0])
-    status = examine(whole[:at] + body + whole[at + len(body) :]).status
+    patch = end_of_downgrade(snapshot)
+    offset, body = patch or (0, snapshot[:0])
+    status = examine(snapshot[:offset] + body + snapshot[offset + len(body) :]).status
 
-    assert (ended is None) == (left is not None)
-    assert status.downgrade_to == left
+    assert (patch is None) == (remaining_target is not None)
+    assert status.downgrade_to == remaining_target
 
 
-def test_record_without_value_is_what_a_bump_leaves() -> None:
-    """A restore with --bump-revision stores an empty value; it is a live key without a name, as etcdutl counts it."""
+def test_accepts_the_empty_record_of_a_revision_bump() -> None:
+    """A restore with --bump-revision writes an empty record, which etcdutl counts as a live key."""
     history = busy_history()
     buckets = history.buckets()
     buckets[b"key"][revision_key(1_000_000, 0)] = b""
@@ -115,28 +129,38 @@ def test_record_without_value_is_what_a_bump_leaves() -> None:
     assert examination.status.live_key_count == len(history.live_keys()) + 1
 
 
-def test_live_keys_and_hash_are_only_computed_when_asked_for() -> None:
+def test_live_key_count_and_hash_kv_are_optional() -> None:
     snapshot = BoltFile(busy_history().buckets()).sealed()
 
-    plain, full = examine(snapshot, live_keys=False).status, examine(snapshot, with_hash_kv=True).status
+    plain = examine(snapshot, live_keys=False).status
+    full = examine(snapshot, with_hash_kv=True).status
 
-    assert (plain.live_key_count, plain.hash_kv, plain.status_hash) == (None, None, full.status_hash)
+    assert plain.live_key_count is None
+    assert plain.hash_kv is None
+    assert plain.status_hash == full.status_hash
 
 
-def test_file_gives_the_same_as_bytes_and_is_closed_by_whoever_leaves_early(tmp_path: Path) -> None:
-    """Bytes are no file to share, so no worker is started for them."""
-    snapshot, path = BoltFile(busy_history().buckets()).sealed(), tmp_path / "file.db"
-    path.write_bytes(snapshot)
+def test_closing_the_record_iterator_early_closes_the_file(tmp_path: Path) -> None:
+    path = tmp_path / "file.db"
+    path.write_bytes(BoltFile(busy_history().buckets()).sealed())
 
     with contextlib.closing(iter_records(path, b"key")) as records:
         assert next(records)[0] == revision_key(2, 0)
 
-    assert path not in [each.readlink() for each in Path("/proc/self/fd").iterdir() if each.is_symlink()]
-    assert all(examine(kind(snapshot), workers=4) == examine(path) for kind in (bytes, bytearray, memoryview))
+    assert path not in [fd.readlink() for fd in Path("/proc/self/fd").iterdir() if fd.is_symlink()]
 
 
-def test_what_cannot_be_opened_is_an_error_not_a_finding(tmp_path: Path) -> None:
-    """A file that is not there, a directory and a pipe are FileUnreadable; an empty file is damage."""
+def test_buffer_and_file_give_the_same_result(tmp_path: Path) -> None:
+    """Workers need a shared file, so `workers` has no effect for a buffer."""
+    snapshot = BoltFile(busy_history().buckets()).sealed()
+    path = tmp_path / "file.db"
+    path.write_bytes(snapshot)
+
+    for buffer_type in (bytes, bytearray, memoryview):
+        assert examine(buffer_type(snapshot), workers=4) == examine(path)
+
+
+def test_unreadable_path_raises_but_an_empty_file_is_reported_as_damaged(tmp_path: Path) -> None:
     empty = tmp_path / "empty"
     empty.touch()
     os.mkfifo(tmp_path / "pipe")

@@ -1,4 +1,4 @@
-"""Records put behind a database, whatever its shape: it holds them as if etcd had written them."""
+"""Tests appending records to a database. The result must be the same as if etcd had written them."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from copy import copy
 from pathlib import Path
-from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_dr import boltdb
@@ -24,7 +23,7 @@ from etcd_dr.domain.protobuf import encode_field, parse_protobuf, to_int64
 from etcd_dr.errors import SnapshotDamaged
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_database import EtcdDatabase
-from fakes.etcd_history import EtcdHistory
+from fakes.etcd_history import EtcdHistory, Record
 from fakes.stored_changes import changes_of
 from fakes.written_databases import busy_history
 
@@ -42,34 +41,47 @@ SHAPES = st.builds(
 HISTORIES = st.builds(busy_history, st.integers(0, 1 << 30), writes=st.integers(2, 150))
 
 
-@pytest.mark.parametrize("behind", [b"", b"\1" * 32, bytes(64 << 10), bytes(4 << 20)])
-def test_what_is_behind_the_pages_is_cut_off(behind: bytes, tmp_path: Path) -> None:
-    """A snapshot's trailer, or the room that etcd holds ready: new pages come in its place."""
-    database, path = EtcdDatabase.of_keys(10).to_bytes(), tmp_path / "x.db"
-    path.write_bytes(database + behind)
+@pytest.mark.parametrize(
+    "suffix",
+    [
+        pytest.param(b"", id="no suffix"),
+        pytest.param(b"\1" * 32, id="snapshot trailer"),
+        pytest.param(bytes(64 << 10), id="64 KiB preallocated by etcd"),
+        pytest.param(bytes(4 << 20), id="4 MiB preallocated by etcd"),
+    ],
+)
+def test_truncates_the_file_after_the_last_page(suffix: bytes, tmp_path: Path) -> None:
+    """New pages are appended at this position."""
+    database = EtcdDatabase.of_keys(10).to_bytes()
+    path = tmp_path / "x.db"
+    path.write_bytes(database + suffix)
 
     truncate_after_pages(path)
 
     assert path.read_bytes() == database
 
 
-def split(history: EtcdHistory, at: int) -> tuple[EtcdHistory, ChangeBatch]:
-    """Return the history up to a revision, and what came later."""
+def split_history(history: EtcdHistory, revision: int) -> tuple[EtcdHistory, ChangeBatch]:
+    """Return the history up to `revision`, and the changes after it."""
     base = copy(history)
-    base.records = [record for record in history.records if record.main <= at]
-    base.revision = at
-    later = [record for record in history.records if record.main > at]
+    base.records = [record for record in history.records if record.main <= revision]
+    base.revision = revision
+    later = [record for record in history.records if record.main > revision]
     return base, changes_of([(record.revision_key, record.stored) for record in later])
 
 
-def indexed(records: list[tuple[bytes, bytes]]) -> dict[bytes, tuple[int, int]]:
-    """Return create revision and version of each living key as etcd counts them when it starts (mvcc/kvstore.go, restoreIntoIndex)."""
+def build_key_index(records: list[tuple[bytes, bytes]]) -> dict[bytes, tuple[int, int]]:
+    """Return the create revision and version of each live key.
+
+    This follows the index that etcd builds at startup (restoreIntoIndex in mvcc/kvstore.go).
+    """
     index: dict[bytes, tuple[int, int]] = {}
     known: set[bytes] = set()
-    for place, stored in records:
+    for record_key, stored in records:
         message = parse_protobuf(stored)
-        key, main = message.byte_strings[1], int.from_bytes(place[:8])
-        if len(place) == 18:
+        key = message.byte_strings[1]
+        main = int.from_bytes(record_key[:8])
+        if len(record_key) == 18:
             index.pop(key, None)
         elif key not in known:
             index[key] = message.integers[2], message.integers[4]
@@ -80,45 +92,58 @@ def indexed(records: list[tuple[bytes, bytes]]) -> dict[bytes, tuple[int, int]]:
     return index
 
 
-def fewest_children(path: Path) -> int:
-    """Return how many children the branch of the bucket `key` has that has fewest; 2 where there is no branch."""
+def min_branch_children(path: Path) -> int:
+    """Return the smallest child count of any branch in the `key` bucket, capped at 2."""
     image = path.read_bytes()
     pages, buckets = open_buckets(lambda offset, count: image[offset : offset + count])
-    waiting, found = [root for root in BUCKET.unpack_from(buckets[b"key"])[:1] if root], [2]
-    while waiting:
-        page = pages.page(waiting.pop())
+    pending = [root for root in BUCKET.unpack_from(buckets[b"key"])[:1] if root]
+    child_counts = [2]
+    while pending:
+        page = pages.page(pending.pop())
         if page.is_branch:
-            found.append(page.count)
-            waiting += page.children()
-    return min(found)
+            child_counts.append(page.count)
+            pending += page.children()
+    return min(child_counts)
 
 
-def last_of(history: EtcdHistory) -> list[Any]:
+def lease_ids(records: list[Record]) -> set[int]:
+    return {to_int64(parse_protobuf(record.stored).integers.get(6, 0)) for record in records}
+
+
+def live_records(history: EtcdHistory) -> list[Record]:
     last = {record.key: record for record in history.records}
     return [record for record in last.values() if not record.is_deletion]
 
 
 @contextmanager
-def about_to_extend(file: BoltFile, later: ChangeBatch) -> Iterator[tuple[Path, NewRecords]]:
-    """Yield the file and the later records; afterwards it must be whole, and no branch thinner than one was."""
+def checked_extension(file: BoltFile, later: ChangeBatch) -> Iterator[tuple[Path, NewRecords]]:
+    """Yield the path of the database and the records to append.
+
+    On exit, check that the file is intact and that the minimum child count of its branches has not decreased.
+    """
     with tempfile.TemporaryDirectory() as directory, NewRecords(Path(directory)) as records:
         path = Path(directory, "db")
         path.write_bytes(file.raw())
-        fewest = fewest_children(path)
+        min_children_before = min_branch_children(path)
         records.add(later)
         records.seal()
         yield path, records
-        assert (boltdb.examine(path).errors, fewest_children(path) >= fewest) == ((), True)
+        assert boltdb.examine(path).errors == ()
+        assert min_branch_children(path) >= min_children_before
 
 
 @given(HISTORIES, st.floats(0, 1), st.integers(0, 300), SHAPES)
-def test_later_records_are_as_etcd_would_have_written_them(
-    history: EtcdHistory, share: float, idle: int, shape: Shape
+@example(busy_history(), 1.0, 0, Shape())  # There are no new records.
+@example(busy_history(), 0.0, 0, Shape(page_size=1024))  # The new leaves need several branches.
+@example(EtcdHistory(), 0.0, 0, Shape())  # No key has a lease.
+def test_extended_database_has_every_record_and_reports_the_leases_in_use(
+    history: EtcdHistory, fraction: float, unused_lease_count: int, shape: Shape
 ) -> None:
-    """Every record is there, and no lease of a living key is missing among the idle ones."""
-    base, later = split(history, 1 + int(share * (history.revision - 1)))
-    granted = LEASE | {(100 + n).to_bytes(8): encode_field(1, 100 + n) + encode_field(2, 60) for n in range(idle)}
-    with about_to_extend(BoltFile(base.buckets() | {b"lease": granted}, shape), later) as (path, records):
+    base, later = split_history(history, 1 + int(fraction * (history.revision - 1)))
+    granted = LEASE | {
+        (100 + n).to_bytes(8): encode_field(1, 100 + n) + encode_field(2, 60) for n in range(unused_lease_count)
+    }
+    with checked_extension(BoltFile(base.buckets() | {b"lease": granted}, shape), later) as (path, records):
         with open_source(path) as source:
             old = OldRecords(source, records.hasher)
             assert old.bucket(b"lease") == granted
@@ -128,24 +153,24 @@ def test_later_records_are_as_etcd_would_have_written_them(
         size_bytes = extend_database(path, records, buckets={b"lease": LEASE})
 
         status = boltdb.examine(path, with_hash_kv=True).status
-        assert (size_bytes, status.lease_count) == (path.stat().st_size, 1)
+        assert size_bytes == path.stat().st_size
+        assert status.lease_count == 1
         assert list(boltdb.iter_records(path, b"key")) == sorted(history.buckets()[b"key"].items())
         assert status.hash_kv.hash == history.hash_kv(history.revision, -1)
-    living, named = (
-        {to_int64(parse_protobuf(r.stored).integers.get(6, 0)) for r in each}
-        for each in (last_of(history), history.records)
-    )
-    assert living - {0} <= leases <= named
+    assert lease_ids(live_records(history)) - {0} <= leases <= lease_ids(history.records)
 
 
 @given(st.integers(0, 1 << 30), st.integers(20, 200), st.tuples(*[st.floats(0, 1)] * 3), SHAPES)
-def test_what_is_left_out_changes_no_key(seed: int, writes: int, shares: tuple[float, ...], shape: Shape) -> None:
-    """etcd finds the same keys, counts the same versions, and hashes as after the compaction that it finishes."""
-    history, whole = (busy_history(seed, writes=writes) for _ in range(2))
-    compacted, split_at, up_to = (1 + int(share * (history.revision - 1)) for share in sorted(shares))
+@example(1, 200, (0.5, 0.5, 1.0), Shape())  # All the old records are already compacted.
+@example(1, 200, (0.5, 1.0, 1.0), Shape())  # There are no new records.
+def test_dropping_compacted_records_preserves_keys_versions_and_hash_kv(
+    seed: int, writes: int, fractions: tuple[float, ...], shape: Shape
+) -> None:
+    history, uncompacted = (busy_history(seed, writes=writes) for _ in range(2))
+    compacted, split_at, up_to = (1 + int(fraction * (history.revision - 1)) for fraction in sorted(fractions))
     history.compact(compacted)
-    base, later = split(history, split_at)
-    with about_to_extend(BoltFile(base.buckets(), shape), later) as (path, records):
+    base, later = split_history(history, split_at)
+    with checked_extension(BoltFile(base.buckets(), shape), later) as (path, records):
         with open_source(path) as source:
             old = OldRecords(source, records.hasher)
             dropped = plan_compaction(old, records.rows, up_to=up_to, finished=compacted)
@@ -154,19 +179,20 @@ def test_what_is_left_out_changes_no_key(seed: int, writes: int, shares: tuple[f
             extend_database(path, records, buckets={b"meta": meta}, compaction=dropped)
 
         stored = list(boltdb.iter_records(path, b"key"))
-        hashed = boltdb.hash_kv(path) if last_of(whole) else None
-    assert indexed(stored) == whole._lives
-    assert {place for place, _ in stored} <= set(history.buckets()[b"key"])
+        file_hash = boltdb.hash_kv(path) if live_records(uncompacted) else None
+    assert build_key_index(stored) == uncompacted._lives
+    assert {record_key for record_key, _ in stored} <= set(history.buckets()[b"key"])
     assert dropped is not None or len(stored) == len(history.records)
-    if hashed is not None and up_to < hashed.revision:
-        assert hashed.hash == whole.hash_kv(history.revision, up_to)
+    if file_hash is not None and up_to < file_hash.revision:
+        assert file_hash.hash == uncompacted.hash_kv(history.revision, up_to)
 
 
 @pytest.mark.parametrize("keys", range(2180, 2240, 10))
 def test_no_branch_has_a_single_child(tmp_path: Path, keys: int) -> None:
-    """etcd would end as soon as it compacts: the last branch is filled differently for each number of leaves."""
+    """Such a branch crashes etcd during compaction. The key count determines how full the last branch is."""
     database = EtcdDatabase.of_keys(keys, value_bytes=100)
-    path, base = tmp_path / "db", database.revision
+    path = tmp_path / "db"
+    base = database.revision
     path.write_bytes(database.to_bytes())
     for _ in range(9):
         database.put(b"/registry/leases/one", b"x" * 300)
@@ -178,10 +204,10 @@ def test_no_branch_has_a_single_child(tmp_path: Path, keys: int) -> None:
         extend_database(path, records)
 
     assert boltdb.examine(path).is_intact
-    assert fewest_children(path) >= 2
+    assert min_branch_children(path) >= 2
 
 
-def test_what_is_no_database_is_refused(tmp_path: Path) -> None:
+def test_rejects_an_invalid_database_without_modifying_it(tmp_path: Path) -> None:
     path = tmp_path / "x"
     path.write_bytes(bytes(8192))
     with NewRecords(tmp_path) as records:

@@ -1,4 +1,4 @@
-"""Files made to hurt the reader cost it no more than their size: no hang, no crash, no flood of memory."""
+"""Tests that malicious files cannot make the reader hang, crash or use excessive memory."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ MEBIBYTE = 1 << 20
 
 
 @pytest.fixture(autouse=True)
-def _bounded() -> Iterator[None]:
-    """Every test here must stay within 64 MiB; work without bounds would end at the timeout."""
-    examine(BoltFile(EtcdHistory().buckets()).sealed())  # what is loaded once does not count
+def _check_peak_memory() -> Iterator[None]:
+    """Fail a test that allocates 64 MiB or more. The test timeout detects unbounded work."""
+    examine(BoltFile(EtcdHistory().buckets()).sealed())  # Exclude one-time imports from the measurement.
     tracemalloc.start()
     yield
     _, peak = tracemalloc.get_traced_memory()
@@ -30,27 +30,27 @@ def _bounded() -> Iterator[None]:
     assert peak < 64 * MEBIBYTE, f"{peak / MEBIBYTE:.0f} MiB"
 
 
-def codes(examination: Examination) -> set[str]:
+def error_codes(examination: Examination) -> set[str]:
     return {finding.code for finding in examination.errors}
 
 
-def with_key_root(pages: list[bytes]) -> bytes:
-    """Return a file whose bucket `key` begins at page 4; `pages` are pages 4 and following."""
+def file_with_key_pages(pages: list[bytes]) -> bytes:
+    """Return a file with `pages` appended from page 4 onwards. Page 4 is the root of the `key` bucket."""
     file = BoltFile({b"key": {b"x": b""}}, Shape(inline=False))
     root = file.page(file.root)
     _, position, key_size, _ = root.element(0)
     struct.pack_into("<Q", file.data, root.offset + 16 + position + key_size, file.high_water)
-    shifted = b"".join(pages)
+    appended = b"".join(pages)
     first = file.high_water
-    file.high_water += len(shifted) // PAGE
-    for number in (0, 1):
-        file.write_meta(number)
+    file.high_water += len(appended) // PAGE
+    file.write_both_metas()
     assert first == 4
-    return bytes(file.data) + shifted
+    return bytes(file.data) + appended
 
 
-def branch(page: int, children: list[int], key: bytes = b"k") -> bytes:
-    table, data = b"", b""
+def branch_page(page: int, children: list[int], key: bytes = b"k") -> bytes:
+    table = b""
+    data = b""
     for index, child in enumerate(children):
         table += struct.pack("<IIQ", 16 * (len(children) - index) + len(data), len(key), child)
         data += key
@@ -60,35 +60,36 @@ def branch(page: int, children: list[int], key: bytes = b"k") -> bytes:
 @pytest.mark.parametrize(
     ("children", "code"),
     [
-        pytest.param(
-            [[page] for page in range(5, 305)], "tree.depth", id="a chain of branches is given up after 64 levels"
-        ),
-        pytest.param([[5], [4]], "page.shared", id="pages that refer to each other are entered once"),
-        pytest.param(
-            [[5] * 200, [6] * 200, [5] * 200], "page.shared", id="two hundred references to one page read it once"
-        ),
+        pytest.param([[page] for page in range(5, 305)], "tree.depth", id="chain of more than 64 branches"),
+        pytest.param([[5], [4]], "page.shared", id="cycle of two pages"),
+        pytest.param([[5] * 200, [6] * 200, [5] * 200], "page.shared", id="200 references to the same page"),
     ],
 )
-def test_walk_through_any_tree_ends(children: list[list[int]], code: str) -> None:
-    examination = examine(with_key_root([branch(page, each) for page, each in enumerate(children, start=4)]))
+def test_traversal_of_a_malformed_tree_terminates(children: list[list[int]], code: str) -> None:
+    examination = examine(
+        file_with_key_pages([branch_page(page, child_ids) for page, child_ids in enumerate(children, start=4)])
+    )
 
-    assert code in codes(examination)
+    assert code in error_codes(examination)
     assert len(examination.findings) <= 200
 
 
-def test_elements_that_share_bytes_are_not_read_again_and_again() -> None:
-    """65535 elements of half a megabyte each in a page of two would be 32 GB: they are refused unread."""
-    count, size = 65_535, 2 * MEBIBYTE
-    begin = 16 + 16 * count
-    table = b"".join(struct.pack("<IIII", 0, begin - 16 - 16 * index, size // 4, size // 4) for index in range(count))
+def test_rejects_overlapping_elements_without_reading_them() -> None:
+    """Reading the keys of 65,535 overlapping elements of 512 KiB each would process 32 GiB for a 2 MiB page."""
+    count = 65_535
+    size = 2 * MEBIBYTE
+    data_start = 16 + 16 * count
+    table = b"".join(
+        struct.pack("<IIII", 0, data_start - 16 - 16 * index, size // 4, size // 4) for index in range(count)
+    )
     page = struct.pack("<QHHI", 4, LEAF, count, size // PAGE - 1) + table
-    file = with_key_root([page.ljust(size, b"k")])
+    file = file_with_key_pages([page.ljust(size, b"k")])
 
-    assert "element.overlap" in codes(examine(file)) & codes(examine(file.replace(b"key", b"kex")))
+    assert "element.overlap" in error_codes(examine(file)) & error_codes(examine(file.replace(b"key", b"kex")))
 
 
-def test_nested_buckets_have_a_bottom() -> None:
-    """A thousand buckets inside one another are given up after sixteen."""
+def test_rejects_deeply_nested_buckets() -> None:
+    """The limit is 16 levels."""
     content: bytes = struct.pack("<QHHI", 0, LEAF, 0, 0)
     for _ in range(300):
         value = struct.pack("<QQ", 0, 0) + content
@@ -99,35 +100,37 @@ def test_nested_buckets_have_a_bottom() -> None:
     leaf.set_element(0, 1, 16, 1, len(value))
     file.data[leaf.offset + 33 : leaf.offset + 33 + len(value)] = value
 
-    assert "bucket.depth" in codes(examine(file.raw()))
+    assert "bucket.depth" in error_codes(examine(file.raw()))
 
 
-@pytest.mark.parametrize("claim", [{}, {"high_water": 1 << 52}, {"high_water": 1 << 40}, {"root": (1 << 64) - 2}])
-def test_numbers_that_overflow_or_claim_millions_of_pages_are_damage(claim: dict[str, int]) -> None:
+@pytest.mark.parametrize("meta_fields", [{}, {"high_water": 1 << 52}, {"high_water": 1 << 40}, {"root": (1 << 64) - 2}])
+def test_rejects_huge_page_numbers_in_the_meta_pages(meta_fields: dict[str, int]) -> None:
     file = BoltFile(EtcdHistory().buckets())
-    for number in (0, 1):
-        file.write_meta(number, **{"high_water": (1 << 64) - 1} | claim)
+    file.write_both_metas(**{"high_water": (1 << 64) - 1} | meta_fields)
 
     examination = examine(file.raw())
 
-    assert (bool(codes(examination) & {"file.truncated", "meta.root"}), examination.status) == (True, None)
+    assert error_codes(examination) & {"file.truncated", "meta.root"}
+    assert examination.status is None
     with pytest.raises(SnapshotDamaged):
         hash_kv(file.raw())
 
 
-def test_flood_of_malformed_records_is_counted_not_listed() -> None:
+def test_limits_the_number_of_findings_and_counts_the_rest() -> None:
     records = {revision_key(2 + number, 0): b"\xff" for number in range(2000)}
 
     examination = examine(BoltFile(EtcdHistory().buckets() | {b"key": records}).sealed())
 
     assert len(examination.findings) <= MAX_ERRORS + MAX_WARNINGS <= 200
-    assert (examination.suppressed_finding_count + len(examination.findings), examination.is_intact) == (2000, False)
+    assert examination.suppressed_finding_count + len(examination.findings) == 2000
+    assert not examination.is_intact
 
 
 @pytest.mark.slow
-def test_flood_of_members_is_bounded() -> None:
+def test_limits_the_number_of_removed_members() -> None:
     removed = {b"%x" % number: b"removed" for number in range(1, 11_000)}
 
     examination = examine(BoltFile(EtcdHistory().buckets() | {b"members_removed": removed}).raw())
 
-    assert (len(examination.status.removed_member_ids), examination.is_intact) == (10_000, False)
+    assert len(examination.status.removed_member_ids) == 10_000
+    assert not examination.is_intact

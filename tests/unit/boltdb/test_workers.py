@@ -1,4 +1,4 @@
-"""Worker processes and limits of memory change how long it takes, never what comes out; no worker is left behind."""
+"""Tests that worker processes and memory limits do not affect results, and that no worker process leaks."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO
+from unittest.mock import Mock
 
 import numpy as np
 import psutil
@@ -44,58 +44,71 @@ def database(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def alone(database: Path) -> Examination:
+def serial_result(database: Path) -> Examination:
     return examine(database, with_hash_kv=True, workers=1)
 
 
 @contextmanager
-def pool_of(path: Path, workers: int) -> Iterator[tuple[Callable[[], DatabaseStatus | None], WorkerPool]]:
+def start_pool(path: Path, workers: int) -> Iterator[tuple[Callable[[], DatabaseStatus | None], WorkerPool]]:
     with worker_pool() as pool, open_source(path) as source:
-        pool.prepare(source, processes=workers, has_threads=True)  # spawned, and so there at once
-        wanted = WantedResults(live_keys=True, hash_kv=True)
-        yield lambda: examination(source, pool, options=wanted, findings=Findings()), pool
+        pool.prepare(source, processes=workers, has_threads=True)  # This spawns the workers immediately.
+        options = WantedResults(live_keys=True, hash_kv=True)
+        yield lambda: examination(source, pool, options=options, findings=Findings()), pool
 
 
-def test_workers_give_the_same_also_to_a_caller_with_threads_who_watches(database: Path, alone: Examination) -> None:
-    """Anything else that runs in this process would be cut off in the middle by a fork."""
-    looks: list[None] = []
+def test_workers_give_the_same_result_in_a_multithreaded_process(database: Path, serial_result: Examination) -> None:
+    """Forking is unsafe here, because the child would inherit the half-finished state of other threads."""
+    stop = Mock(return_value=None)
+
     with ThreadPoolExecutor(1) as threads:
-        shared = threads.submit(
-            examine, database, with_hash_kv=True, workers=3, stop=lambda: looks.append(None)
-        ).result()
+        parallel_result = threads.submit(examine, database, with_hash_kv=True, workers=3, stop=stop).result()
         assert not may_fork()
 
-    assert (shared, alone.is_intact, bool(looks)) == (alone, True, True)
+    assert parallel_result == serial_result
+    assert serial_result.is_intact
+    stop.assert_called()
     assert hash_kv(database, revision=3000, compact_revision=2500, workers=2).hash == long_history().hash_kv(3000, 2500)
 
 
-@pytest.mark.parametrize("bend", ["damaged", "uneven"])
-def test_damage_and_odd_trees_are_reported_alike(tmp_path: Path, bend: str) -> None:
-    shape = replace(SHAPE, uneven=bend == "uneven")
-    file = BoltFile(long_history().buckets(), shape)
-    if bend == "damaged":
-        leaves = file.leaves(b"key")
-        file.page(leaves[100]).flags = 0
-        file.page(leaves[600]).count = 3
-    path = tmp_path / "file.db"
+def write_snapshot(directory: Path, file: BoltFile) -> Path:
+    path = directory / "file.db"
     path.write_bytes(file.sealed())
-
-    alone, shared = examine(path, with_hash_kv=True, workers=1), examine(path, with_hash_kv=True, workers=2)
-
-    assert alone == shared
-    assert alone.is_intact == (bend == "uneven")
+    return path
 
 
-def test_work_of_a_worker_that_is_killed_is_done_again(database: Path, alone: Examination) -> None:
-    with pool_of(database, 3) as (run, pool):
+def test_workers_report_the_same_damage(tmp_path: Path) -> None:
+    file = BoltFile(long_history().buckets(), SHAPE)
+    leaves = file.leaves(b"key")
+    file.page(leaves[100]).flags = 0
+    file.page(leaves[600]).count = 3
+    path = write_snapshot(tmp_path, file)
+
+    result = examine(path, with_hash_kv=True, workers=2)
+
+    assert result == examine(path, with_hash_kv=True, workers=1)
+    assert not result.is_intact
+
+
+def test_workers_give_the_same_result_for_a_tree_of_uneven_depth(tmp_path: Path) -> None:
+    shape = Shape(page_size=1024, leaf_records=1, branch_children=20, uneven=True)
+    path = write_snapshot(tmp_path, BoltFile(long_history().buckets(), shape))
+
+    result = examine(path, with_hash_kv=True, workers=2)
+
+    assert result == examine(path, with_hash_kv=True, workers=1)
+    assert result.is_intact
+
+
+def test_retries_the_tasks_of_a_killed_worker(database: Path, serial_result: Examination) -> None:
+    with start_pool(database, 3) as (run, pool):
         pool.workers[0].kill()
 
-        assert run() == alone.status
+        assert run() == serial_result.status
 
 
-def test_worker_ended_by_the_disk_is_an_unreadable_file(database: Path) -> None:
-    """SIGBUS is how the system says that mapped bytes cannot be had; no number is stated then."""
-    with pool_of(database, 2) as (run, pool):
+def test_sigbus_in_a_worker_is_reported_as_an_unreadable_file(database: Path) -> None:
+    """The kernel sends SIGBUS if it cannot read a page of a mapped file."""
+    with start_pool(database, 2) as (run, pool):
         [worker] = pool.workers
         os.kill(worker.pid, signal.SIGBUS)
 
@@ -103,7 +116,7 @@ def test_worker_ended_by_the_disk_is_an_unreadable_file(database: Path) -> None:
             run()
 
 
-STOPPED = [
+CANCELABLE_CALLS = [
     (examine, 1, {}),
     (examine, 3, {}),
     (examine, 2, {"check_trailer": True, "with_hash_kv": True}),
@@ -112,12 +125,12 @@ STOPPED = [
 ]
 
 
-@pytest.mark.parametrize(("call", "workers", "options"), STOPPED)
-def test_work_ends_where_it_is_stopped(
+@pytest.mark.parametrize(("call", "workers", "options"), CANCELABLE_CALLS)
+def test_exception_from_the_stop_callback_propagates_and_stops_the_workers(
     database: Path, call: Callable[..., object], workers: int, options: dict[str, bool]
 ) -> None:
-    """What `stop` raises comes out as it is, after no further call, and helpers are gone."""
-    calls, others = list[None](), set(psutil.Process().children(recursive=True))
+    calls = list[None]()
+    children_before = set(psutil.Process().children(recursive=True))
 
     def stop() -> None:
         calls.append(None)
@@ -128,15 +141,15 @@ def test_work_ends_where_it_is_stopped(
         call(database, stop=stop, workers=workers, **options)
 
     assert len(calls) == 2
-    assert set(psutil.Process().children(recursive=True)) <= others  # of those before, some may end meanwhile
+    assert set(psutil.Process().children(recursive=True)) <= children_before  # Older children may have exited.
 
 
-def test_queue_hands_out_each_number_once() -> None:
-    """Two takers on one shared offset get every number between them, and no number twice."""
+def test_queue_returns_each_task_once() -> None:
+    """The two consumers share one file offset."""
     fd = os.memfd_create("test")
-    twin = os.dup(fd)
+    duplicate_fd = os.dup(fd)
     try:
-        queues = [iter(TaskQueue(fd)), iter(TaskQueue(twin))]
+        queues = [iter(TaskQueue(fd)), iter(TaskQueue(duplicate_fd))]
         TaskQueue(fd).fill(range(7))
         taken = [next(queues[number % 2]) for number in range(7)]
 
@@ -144,7 +157,7 @@ def test_queue_hands_out_each_number_once() -> None:
         assert [list(queue) for queue in queues] == [[], []]
     finally:
         os.close(fd)
-        os.close(twin)
+        os.close(duplicate_fd)
 
 
 PROGRAM = """
@@ -153,14 +166,14 @@ from pathlib import Path
 from etcd_dr.boltdb.source import open_source
 from etcd_dr.boltdb.worker_pool import worker_pool
 
-assert "numpy" not in sys.modules  # loaded now, it would start threads
+assert "numpy" not in sys.modules  # Importing numpy this early would start threads.
 
-path, workers, how = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
-if how == "grpc":
+path = Path(sys.argv[1])
+if "--with-grpc" in sys.argv:
     sys.modules["grpc"] = None
 with worker_pool() as pool:
     with open_source(path) as source:
-        pool.prepare(source, processes=workers, has_threads=how == "threads")
+        pool.prepare(source, processes=3, has_threads="--with-threads" in sys.argv)
         from etcd_dr.boltdb.examination import WantedResults, examination
         from etcd_dr.boltdb.findings import Findings
         status = examination(source, pool, options=WantedResults(live_keys=True, hash_kv=True), findings=Findings())
@@ -169,123 +182,196 @@ pids = [worker.pid for worker in pool.stopped]
 print(json.dumps({
     "outcome": [status.status_hash, status.live_key_count, status.hash_kv.hash],
     "kinds": kinds,
-    "left": [pid for pid in pids if Path(f"/proc/{pid}").exists()],
+    "leaked_pids": [pid for pid in pids if Path(f"/proc/{pid}").exists()],
 }))
 """
 
 
 @pytest.mark.parametrize(
-    ("how", "kind"),
-    [("plain", "forked"), pytest.param("threads", "spawned", marks=pytest.mark.slow), ("grpc", "spawned")],
+    ("flags", "kind"),
+    [
+        pytest.param([], "forked", id="single thread"),
+        pytest.param(["--with-threads"], "spawned", marks=pytest.mark.slow, id="multiple threads"),
+        pytest.param(["--with-grpc"], "spawned", id="grpc is imported"),
+    ],
 )
-def test_workers_are_forked_where_that_is_whole_and_else_spawned(
-    database: Path, alone: Examination, how: str, kind: str
+def test_workers_are_forked_if_safe_and_spawned_otherwise(
+    database: Path, serial_result: Examination, flags: list[str], kind: str
 ) -> None:
-    without_limit = {name: value for name, value in worker_environment().items() if name != "OPENBLAS_NUM_THREADS"}
+    environment = {name: value for name, value in worker_environment().items() if name != "OPENBLAS_NUM_THREADS"}
 
-    said = subprocess.check_output([sys.executable, "-c", PROGRAM, database, "3", how], env=without_limit)
+    report = json.loads(subprocess.check_output([sys.executable, "-c", PROGRAM, database, *flags], env=environment))
 
-    outcome = [alone.status.status_hash, alone.status.live_key_count, alone.status.hash_kv.hash]
-    assert json.loads(said) == {"outcome": outcome, "kinds": [kind, kind], "left": []}
+    status = serial_result.status
+    assert report["outcome"] == [status.status_hash, status.live_key_count, status.hash_kv.hash]
+    assert report["kinds"] == [kind, kind]
+    assert report["leaked_pids"] == []
 
 
-def echo(requests: BinaryIO, answers: BinaryIO) -> None:
+def echo_uppercase(requests: BinaryIO, responses: BinaryIO) -> None:
     for line in requests:
-        answers.write(line.upper())
-        answers.flush()
+        responses.write(line.upper())
+        responses.flush()
 
 
-def test_fork_serves_until_its_requests_end_and_says_by_its_status_who_else_ended_it() -> None:
-    def ended_by_the_disk(*_: object) -> None:
+def assert_closes_with_status(worker: WorkerProcess, returncode: int) -> None:
+    worker.close()
+    worker.kill()  # This must have no effect, because another process may have the PID now.
+    assert worker.returncode == returncode
+    assert not psutil.pid_exists(worker.pid)
+
+
+def test_forked_worker_serves_requests_until_it_is_closed() -> None:
+    worker = WorkerProcess.fork(echo_uppercase)
+
+    worker.requests.write(b"one\n")
+    worker.requests.flush()
+
+    assert worker.responses.readline() == b"ONE\n"
+    assert_closes_with_status(worker, 0)
+
+
+def test_forked_worker_reports_that_it_was_killed() -> None:
+    worker = WorkerProcess.fork(echo_uppercase)
+
+    worker.kill()
+
+    assert worker.responses.readline() == b""
+    assert_closes_with_status(worker, -signal.SIGKILL)
+
+
+def test_forked_worker_reports_sigbus() -> None:
+    def raise_sigbus(*_: object) -> None:
         faulthandler.disable()
         os.kill(os.getpid(), signal.SIGBUS)
 
-    def failing(*_: object) -> None:
-        raise RuntimeError("never seen")
+    worker = WorkerProcess.fork(raise_sigbus)
 
-    ends = [
-        (echo, b"ONE\n", 0),
-        (echo, b"", -signal.SIGKILL),
-        (ended_by_the_disk, b"", -signal.SIGBUS),
-        (failing, b"", 0),
-    ]
-    for serve, answer, status in ends:
-        worker = WorkerProcess.fork(serve)
-        if answer:
-            worker.requests.write(b"one\n")
-            worker.requests.flush()
-        elif serve is echo:
-            worker.kill()
-        assert worker.responses.readline() == answer
-        worker.close()
-        worker.kill()  # nothing happens, whoever has the number now
-        assert (worker.returncode, psutil.pid_exists(worker.pid)) == (status, False)
+    assert worker.responses.readline() == b""
+    assert_closes_with_status(worker, -signal.SIGBUS)
 
 
-def answers(path: Path) -> list[object]:
-    found = examine(path, with_hash_kv=True, with_usage=True, before_bump=True, check_trailer=True)
-    if not found.is_intact:
-        return [found]
+def test_forked_worker_exits_without_a_response_after_an_exception() -> None:
+    worker = WorkerProcess.fork(Mock(side_effect=RuntimeError))
+
+    assert worker.responses.readline() == b""
+    assert_closes_with_status(worker, 0)
+
+
+def examine_fully(path: Path) -> Examination:
+    return examine(path, with_hash_kv=True, with_usage=True, before_bump=True, check_trailer=True)
+
+
+def run_all_queries(path: Path) -> dict[str, object]:
+    """Return the result of each kind of query on an intact file, and check that the listings agree."""
+    result = examine_fully(path)
+    assert result.is_intact
     with boltdb.open_versions(path, in_place=False) as versions:
-        living = [(key, bytes(record)) for key, record in versions.live()]
-    assert [(key, bytes(record)) for key, record in boltdb.living_records(path)] == living
-    assert list(boltdb.records_with(path, [b"/key/1"])) == [each for each in living[::-1] if b"/key/1" in each[0]]
-    later = [digest for *_, digests in iter_record_hashes(path, after=3000, up_to=4000) for digest in digests.tolist()]
-    counted = examine(path).status, hash_kv(path, revision=4000, compact_revision=3000)
-    return [found, counted, living, later, list(boltdb.placed_records(path, b"meta"))]
+        live = [(key, bytes(record)) for key, record in versions.live()]
+    assert [(key, bytes(record)) for key, record in boltdb.living_records(path)] == live
+    matching = [(key, record) for key, record in reversed(live) if b"/key/1" in key]
+    assert list(boltdb.records_with(path, [b"/key/1"])) == matching
+    batches = iter_record_hashes(path, after=3000, up_to=4000)
+    return {
+        "examination": result,
+        "live_records": live,
+        "record_hashes": [digest for *_, digests in batches for digest in digests.tolist()],
+        "status": examine(path).status,
+        "hash_kv": hash_kv(path, revision=4000, compact_revision=3000),
+        "meta_records": list(boltdb.placed_records(path, b"meta")),
+    }
 
 
-POOL = sys.modules[WorkerPool.__module__]  # a function hides its name in the package
-COPIED = [(window, "MAX_REGIONS", 0), (tree, "_BRANCH_BATCH_SIZE", 7), (keyspace, "_BYTES_PER_BATCH", 300_000)]
-COPIED += [(tree, "_MAX_CACHED_LEAVES", 0), (window, "_MAX_COPIED_FRACTION", float("inf"))]
+POOL_MODULE = sys.modules[WorkerPool.__module__]  # In the package, a function of the same name shadows this module.
 
 
-@pytest.mark.parametrize(
-    ("bend", "limits"),
-    [
-        pytest.param("sound", COPIED, id="pages are copied, a few at a time"),
-        pytest.param("sound", [(window, "MAX_REGIONS", 0)], id="a scattered file is mapped completely"),
-        pytest.param("damaged", COPIED, id="damage is the same in copies"),
-        pytest.param("uneven", COPIED, id="a tree of uneven depth, too"),
-        pytest.param(
-            "sound",
-            [(POOL, "MAX_MEMORY_SPILL_BYTES", 30_000), (hashes, "_MIN_PARALLEL_RECORDS", 0)],
-            id="without room it is redone",
-        ),
-        pytest.param(
-            "sound",
-            [(POOL, "DISK_SPILL_THRESHOLD_BYTES", 0), (window, "REGION_BYTES", 1 << 17)],
-            id="it waits on a disk",
-        ),
-    ],
-)
-def test_small_limits_change_no_answer(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bend: str, limits: list[tuple[object, str, int]]
+def large_file(*, has_uneven_depth: bool = False) -> BoltFile:
+    shape = Shape(page_size=1024, leaf_records=2, branch_children=20, inline=False, late_leaf=has_uneven_depth)
+    return BoltFile(long_history().buckets(), shape)
+
+
+def force_copying_in_small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(window, "MAX_REGIONS", 0)
+    monkeypatch.setattr(window, "_MAX_COPIED_FRACTION", float("inf"))
+    monkeypatch.setattr(tree, "_BRANCH_BATCH_SIZE", 7)
+    monkeypatch.setattr(tree, "_MAX_CACHED_LEAVES", 0)
+    monkeypatch.setattr(keyspace, "_BYTES_PER_BATCH", 300_000)
+
+
+@pytest.mark.parametrize("has_uneven_depth", [False, True], ids=["balanced tree", "uneven tree"])
+def test_copying_pages_gives_the_same_results(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_uneven_depth: bool
 ) -> None:
-    file = BoltFile(long_history().buckets(), Shape(1024, 2, 20, inline=False, late_leaf=bend == "uneven"))
-    if bend == "damaged":  # a leaf, and a reference to another one
-        file.page(file.leaves(b"key")[100]).count = 3
-        at = file.data.index(struct.pack("<IQ", 17, file.leaves(b"key")[700]))
-        struct.pack_into("<IQ", file.data, at, 17, file.leaves(b"key")[5])
-    (path := tmp_path / "file.db").write_bytes(file.sealed())
-    expected = answers(path)
-    for limit in limits:
-        monkeypatch.setattr(*limit)
+    path = write_snapshot(tmp_path, large_file(has_uneven_depth=has_uneven_depth))
+    expected = run_all_queries(path)
 
-    assert (answers(path), len(expected) == 1) == (expected, bend == "damaged")
+    force_copying_in_small_batches(monkeypatch)
+
+    assert run_all_queries(path) == expected
 
 
-def test_little_stays_mapped_of_a_file_that_was_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (path := tmp_path / "file.db").write_bytes(bytes(32 << 20))
+def test_copying_pages_reports_the_same_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = large_file()
+    leaves = file.leaves(b"key")
+    file.page(leaves[100]).count = 3
+    # Redirect the branch element of one leaf to another leaf. 17 is the size of its key.
+    element_offset = file.data.index(struct.pack("<IQ", 17, leaves[700]))
+    struct.pack_into("<IQ", file.data, element_offset, 17, leaves[5])
+    path = write_snapshot(tmp_path, file)
+    expected = examine_fully(path)
+
+    force_copying_in_small_batches(monkeypatch)
+
+    assert examine_fully(path) == expected
+    assert not expected.is_intact
+
+
+def test_mapping_a_scattered_file_completely_gives_the_same_results(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = write_snapshot(tmp_path, large_file())
+    expected = run_all_queries(path)
+
+    monkeypatch.setattr(window, "MAX_REGIONS", 0)
+
+    assert run_all_queries(path) == expected
+
+
+def test_recomputing_after_the_spill_limit_gives_the_same_results(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = write_snapshot(tmp_path, large_file())
+    expected = run_all_queries(path)
+
+    monkeypatch.setattr(POOL_MODULE, "MAX_MEMORY_SPILL_BYTES", 30_000)
+    monkeypatch.setattr(hashes, "_MIN_PARALLEL_RECORDS", 0)
+
+    assert run_all_queries(path) == expected
+
+
+def test_spilling_to_disk_gives_the_same_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = write_snapshot(tmp_path, large_file())
+    expected = run_all_queries(path)
+
+    monkeypatch.setattr(POOL_MODULE, "DISK_SPILL_THRESHOLD_BYTES", 0)
+    monkeypatch.setattr(window, "REGION_BYTES", 1 << 17)
+
+    assert run_all_queries(path) == expected
+
+
+def test_window_limits_resident_memory_and_detects_truncation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = tmp_path / "file.db"
+    path.write_bytes(bytes(32 << 20))
     monkeypatch.setattr(window, "MAX_REGIONS", 2)
     with open_source(path) as source:
-        moved = window.Window(source)
+        file_window = window.Window(source)
         for offset in range(0, source.size, 1 << 16):
-            assert (moved.move_to(np.array([offset]), np.array([1])), source.view[offset]) == (None, 0)
-        [mapped] = (each.rss for each in psutil.Process().memory_maps() if each.path == str(path))
+            assert file_window.move_to(np.array([offset]), np.array([1])) is None
+            assert source.view[offset] == 0
+        [mapped] = (mapping.rss for mapping in psutil.Process().memory_maps() if mapping.path == str(path))
         os.truncate(path, 16 << 20)
         with pytest.raises(FileUnreadable):
-            moved.move_to(np.arange(8) << 22, np.ones(8, dtype=np.int64))
+            file_window.move_to(np.arange(8) << 22, np.ones(8, dtype=np.int64))
 
     assert mapped <= 3 * window.REGION_BYTES
 
