@@ -85,7 +85,7 @@ def test_legacy_fish_script_gets_descriptions(monkeypatch: pytest.MonkeyPatch, c
 
 
 @pytest.mark.parametrize(("typed", "status"), [("snapshot un", 0), ("snapshot fetch ", 1)])
-def test_legacy_fish_script_is_told_whether_there_are_suggestions(
+def test_exit_status_for_the_legacy_fish_script_indicates_suggestions(
     monkeypatch: pytest.MonkeyPatch, typed: str, status: int
 ) -> None:
     set_command_line(monkeypatch, typed)
@@ -103,7 +103,8 @@ def test_script_is_printed_for_the_specified_or_current_shell(tmp_path: Path, ca
     assert f"_ETCD_DR_COMPLETE={shell}_complete" in script
     assert cli("completion", environment={"SHELL": f"/usr/bin/{shell}"}).out == script
     assert "etcd-dr completion bash" in cli("completion").err
-    assert (complete(f"source_{shell}"), capsys.readouterr().out) == (0, script)
+    assert complete(f"source_{shell}") == 0
+    assert capsys.readouterr().out == script
 
 
 @pytest.mark.parametrize("script", ["source <(etcd-dr completion bash)", LEGACY_BASH_SCRIPT], ids=["current", "legacy"])

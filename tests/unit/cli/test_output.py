@@ -1,4 +1,4 @@
-"""What reaches a terminal or a pipe: tables, colours, progress, and errors with their codes."""
+"""Tests the output to terminals and pipes: tables, colors, progress and errors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -53,7 +52,7 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import FakeClock
 
-LONG = "0123456789" * 12
+LONG_WORD = "0123456789" * 12
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +61,7 @@ def dumb_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
 
 
-def test_text_that_the_encoding_lacks_is_escaped() -> None:
+def test_escapes_characters_that_the_stream_cannot_encode() -> None:
     stream = io.TextIOWrapper(io.BytesIO(), encoding="ascii", errors="strict")
 
     Screen(stream).line("größer")
@@ -70,14 +69,18 @@ def test_text_that_the_encoding_lacks_is_escaped() -> None:
     assert stream.buffer.getvalue() == b"gr\\xf6\\xdfer\n"
 
 
-def test_pipe_gets_every_row_in_one_line() -> None:
-    """So that grep and awk see what belongs together."""
-    assert render_to_string(Screen(Stream()), table(("ID", "DETAIL"), [("a", LONG)])) == f"ID  DETAIL\na   {LONG}\n"
+def test_rows_are_not_wrapped_in_a_pipe() -> None:
+    """Tools such as grep and awk need one row per line."""
+    assert (
+        render_to_string(Screen(Stream()), table(("ID", "DETAIL"), [("a", LONG_WORD)]))
+        == f"ID  DETAIL\na   {LONG_WORD}\n"
+    )
 
 
-def test_long_table_is_as_wide_as_its_last_row_needs() -> None:
-    """It is measured and written in parts."""
-    stream, cells = Stream(), [*[("a", "\x1b")] * 1500, ("longer", "b")]
+def test_column_widths_of_a_long_table_account_for_the_last_row() -> None:
+    """A long table is measured and written in batches."""
+    stream = Stream()
+    cells = [*[("a", "\x1b")] * 1500, ("longer", "b")]
 
     draw(Screen(stream), long_table(("ID", "NAME"), lambda: iter(cells)))
 
@@ -87,18 +90,18 @@ def test_long_table_is_as_wide_as_its_last_row_needs() -> None:
 @pytest.mark.parametrize("output", [OutputFormat.JSON, OutputFormat.YAML])
 @pytest.mark.parametrize("key", ["first", "last"])
 @pytest.mark.parametrize("count", [0, 1, 4, 5])
-def test_long_list_is_the_same_text_in_pieces(output: OutputFormat, key: str, count: int) -> None:
-    """Also where a part ends with a block of YAML that keeps its empty lines."""
+def test_chunked_document_equals_the_complete_document(output: OutputFormat, key: str, count: int) -> None:
+    """The items end with a YAML block scalar that keeps its trailing blank lines."""
     document = {"source": "and-more-items", "first": [], "last": []}
     items = [{"number": number, "text": "ö\n\n"} for number in range(count)]
 
-    pieces = document_chunks(output, document, key, iter(items), batch_size=2)
+    chunks = document_chunks(output, document, key, iter(items), batch_size=2)
 
-    assert "".join(pieces) == document_text(output, {**document, key: items})
+    assert "".join(chunks) == document_text(output, {**document, key: items})
 
 
-def test_output_that_cannot_be_kept_is_an_error() -> None:
-    """An answer that was lost on a full disk must not end with 0; `| head` is no failure of ours."""
+def test_distinguishes_a_full_disk_from_a_closed_pipe() -> None:
+    """Output that is lost on a full disk is an error, but piping into `head` is not."""
     with Path("/dev/full").open("w") as full, pytest.raises(LocalStorageFull, match="No space left"):
         Screen(full).line("x")
     closed = Stream()
@@ -107,32 +110,36 @@ def test_output_that_cannot_be_kept_is_an_error() -> None:
         Screen(closed).line("x")
 
 
-def on_terminal(columns: int, drawing: PageElement) -> list[str]:
-    return render_to_string(Screen(Stream(is_terminal=True), columns=columns), drawing).splitlines()
+def render_on_terminal(columns: int, element: PageElement) -> list[str]:
+    return render_to_string(Screen(Stream(is_terminal=True), columns=columns), element).splitlines()
 
 
 @pytest.mark.parametrize("columns", [20, 40, 60, 72, 80, 100, 132])
 def test_terminal_never_breaks_a_word(columns: int) -> None:
-    """An id or a digest that was cut in two can neither be searched for nor pasted."""
+    """An ID or a digest that is split across lines cannot be searched for or pasted."""
     row = ("20260820T030000Z-9f2c41d07b6a", 4711, f"sha256:{'0f' * 32}", "a sentence of several words")
 
-    cells = on_terminal(columns, table(("ID", "REVISION", "DIGEST", "DETAIL"), [row, row], right=("REVISION",)))
-    pairs = on_terminal(columns, key_value_table([("id", row[0]), ("stored digest", row[2]), ("detail", row[3])]))
+    cells = render_on_terminal(columns, table(("ID", "REVISION", "DIGEST", "DETAIL"), [row, row], right=("REVISION",)))
+    pairs = render_on_terminal(
+        columns, key_value_table([("id", row[0]), ("stored digest", row[2]), ("detail", row[3])])
+    )
 
     for lines in (cells, pairs):
         assert {row[0], row[2]} <= set(" ".join(lines).split())
         assert max(map(len, lines)) <= max(len(row[2]) + 2, columns)
 
 
-def test_screen_that_is_redrawn_has_no_line_that_is_too_long() -> None:
-    """A line that the terminal folds by itself would shift everything below it."""
-    text = render_to_string(Screen(Stream(is_terminal=True), columns=80), table(("ID",), [(LONG,)]), is_redrawn=True)
+def test_redrawn_lines_fit_the_terminal_width() -> None:
+    """If the terminal wrapped a line, all the following lines would shift."""
+    text = render_to_string(
+        Screen(Stream(is_terminal=True), columns=80), table(("ID",), [(LONG_WORD,)]), is_redrawn=True
+    )
 
     assert all(len(line) <= 80 for line in text.splitlines())
 
 
-def test_hostile_cells_are_escaped() -> None:
-    """Cells hold names from buckets, members and files; markup in them is text."""
+def test_cells_cannot_inject_control_sequences_or_markup() -> None:
+    """Cells contain untrusted names from buckets, members and files."""
     stream = Stream()
 
     draw(Screen(stream), key_value_table([("name", "\x1b[2Jwell"), ("markup", "[bold red]x[/]")]))
@@ -143,7 +150,7 @@ def test_hostile_cells_are_escaped() -> None:
 
 
 @pytest.mark.parametrize(
-    "words",
+    "statuses",
     [
         Severity,
         ObjectiveStatus,
@@ -156,57 +163,62 @@ def test_hostile_cells_are_escaped() -> None:
         VerificationResult,
     ],
 )
-def test_every_judgement_has_its_colour(words: Iterable[str]) -> None:
-    """A word without one would end the command that says it."""
-    assert set(words) <= STATUS_STYLES.keys()
+def test_every_status_has_a_style(statuses: Iterable[str]) -> None:
+    """A missing style would crash the command that prints the status."""
+    assert set(statuses) <= STATUS_STYLES.keys()
 
 
-ID, DETAIL = "20260820T030000Z-9f2c41d07b6a", "126081 bytes read back with the digest"
-FOLDED = f"{DETAIL.removesuffix(' digest')}\n        digest"
+ID = "20260820T030000Z-9f2c41d07b6a"
+DETAIL = "126081 bytes read back with the digest"
+WRAPPED_DETAIL = f"{DETAIL.removesuffix(' digest')}\n        digest"
 COMMAND = "etcd-dr snapshot list --store s3://bucket/prefix"
 RECORDS = table(("ID", "AGE", ""), [(ID, "4h", ""), (ID, "3h", "pinned")])
 
 
 @pytest.mark.parametrize(
-    ("drawing", "text"),
+    ("element", "text"),
     [
         pytest.param(
             RECORDS, f"ID   {ID}\nAGE  4h\n\nID   {ID}\nAGE  3h\n     pinned", id="records instead of columns"
         ),
         pytest.param(
-            table(("PROOF", "DETAIL"), [("stored", DETAIL)]), f"PROOF   DETAIL\nstored  {FOLDED}", id="cells are folded"
+            table(("PROOF", "DETAIL"), [("stored", DETAIL)]),
+            f"PROOF   DETAIL\nstored  {WRAPPED_DETAIL}",
+            id="cells are wrapped",
         ),
         pytest.param(
-            key_value_table([("detail", DETAIL), ("id", "x")]), f"detail  {FOLDED}\nid      x", id="values are folded"
+            key_value_table([("detail", DETAIL), ("id", "x")]),
+            f"detail  {WRAPPED_DETAIL}\nid      x",
+            id="values are wrapped",
         ),
-        pytest.param([f"{DETAIL} again"], f"{DETAIL}\nagain", id="lines are folded"),
+        pytest.param([f"{DETAIL} again"], f"{DETAIL}\nagain", id="lines are wrapped"),
         pytest.param(
             hint_block(hint("Run:", ShellCommand(COMMAND))),
             f"next: Run:\n        {COMMAND}",
-            id="commands are not, so that they can be pasted",
+            id="commands stay on one line for pasting",
         ),
         pytest.param(
             table(("A", "B"), [("ö 日本", 1), ("b", 2)]),
             "A       B\nö 日本  1\nb       2",
-            id="wide letters take two columns",
+            id="wide characters take two columns",
         ),
     ],
 )
-def test_narrow_terminal(drawing: PageElement, text: str) -> None:
-    assert on_terminal(40, drawing) == text.split("\n")
+def test_layout_adapts_to_a_narrow_terminal(element: PageElement, text: str) -> None:
+    assert render_on_terminal(40, element) == text.split("\n")
 
 
 @pytest.mark.parametrize(
-    ("is_terminal", "variables", "has_colour", "progress"),
+    ("is_terminal", "variables", "has_color", "progress"),
     [
-        pytest.param(True, {"TERM": "xterm"}, True, ProgressBar, id="a terminal"),
-        pytest.param(True, {"TERM": "vt100", "NO_COLOR": "1"}, False, ProgressBar, id="no-color.org"),
-        pytest.param(True, {"TERM": "dumb"}, False, ProgressLines, id="a rescue shell"),
-        pytest.param(False, {"TERM": "xterm"}, False, ProgressLines, id="a pipe"),
+        pytest.param(True, {"TERM": "xterm"}, True, ProgressBar, id="color terminal"),
+        pytest.param(True, {"TERM": "vt100", "NO_COLOR": "1"}, False, ProgressBar, id="NO_COLOR is set"),
+        pytest.param(True, {"TERM": "dumb"}, False, ProgressLines, id="dumb terminal"),
+        pytest.param(False, {"TERM": "xterm"}, False, ProgressLines, id="pipe"),
     ],
 )
-def test_colour_and_progress_fit_the_screen(
-    monkeypatch: pytest.MonkeyPatch, is_terminal: bool, variables: dict[str, str], has_colour: bool, progress: type
+def test_color_and_progress_depend_on_the_terminal(
+    monkeypatch: pytest.MonkeyPatch, is_terminal: bool, variables: dict[str, str], has_color: bool, progress: type
 ) -> None:
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
@@ -214,15 +226,17 @@ def test_colour_and_progress_fit_the_screen(
 
     text = render_to_string(screen, table(("A",), [(("ok", "good"),)]))
 
-    assert ("ok" in text, "\x1b[32m" in text, screen.can_redraw) == (True, has_colour, progress is ProgressBar)
+    assert "ok" in text
+    assert ("\x1b[32m" in text) == has_color
+    assert screen.can_redraw == (progress is ProgressBar)
     assert screen.can_redraw or "\x1b" not in text
     assert isinstance(create_progress(screen, monotonic=FakeClock().monotonic, is_quiet=False), progress)
     assert isinstance(create_progress(screen, monotonic=FakeClock().monotonic, is_quiet=True), NoProgress)
 
 
-def test_each_phase_is_one_line_where_nothing_can_be_redrawn() -> None:
-    """Bytes and rate where bytes went through, the time alone elsewhere."""
-    clock, stream = FakeClock(), Stream()
+def test_progress_lines_print_one_line_per_phase() -> None:
+    clock = FakeClock()
+    stream = Stream()
     progress = ProgressLines(Screen(stream), monotonic=clock.monotonic)
 
     progress.begin("receiving", total_bytes=1_300_000_000)
@@ -237,8 +251,7 @@ def test_each_phase_is_one_line_where_nothing_can_be_redrawn() -> None:
     assert stream.getvalue() == "receiving the snapshot: 1.3 GB in 5.0s, 260 MB/s\nchecking the database: 2.0s\n"
 
 
-def test_bar_leaves_no_trace(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is left on the terminal is the answer."""
+def test_progress_bar_is_erased_when_it_finishes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "xterm")
     stream = Stream(is_terminal=True)
     progress = ProgressBar(Screen(stream))
@@ -253,50 +266,83 @@ def test_bar_leaves_no_trace(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 ERROR = StoreDenied(
-    "the credentials may not list",
+    "access denied",
     subject="s3://backups/",
     next_step="Give the role s3:ListBucket.\nThen run it again: etcd-dr snapshot list",
     context={"action": "ListObjectsV2"},
 )
 
 
-def told(error: EtcdDrError, **how: Any) -> tuple[int, str]:
-    stream, how = io.StringIO(), {"as_json": False, "debug": False, "status": None, **how}
-    return ErrorReporter(stream, **how).report(error), stream.getvalue()
+def report_error(
+    error: EtcdDrError, *, as_json: bool = False, debug: bool = False, status: int | None = None
+) -> tuple[int, str]:
+    """Return the exit status and the printed text."""
+    stream = io.StringIO()
+    exit_status = ErrorReporter(stream, as_json=as_json, debug=debug, status=status).report(error)
+    return exit_status, stream.getvalue()
 
 
-def test_error_says_what_happened_and_what_to_do_next() -> None:
-    """Two facts, two lines; each further line of the next step below its first."""
-    status, text = told(ERROR)
+def test_error_is_printed_with_an_indented_hint() -> None:
+    status, text = report_error(ERROR)
 
-    assert (status, told(ERROR, status=3)[0]) == (77, 3), "a Nagios plugin has a status of its own"
-    assert told(ConfigError("is odd\x1b[2J", subject="\x1b]0;x\x07"))[1].replace("\n", "").isprintable()
+    assert status == 77
     assert text.splitlines() == [
-        "error: s3://backups/: the credentials may not list",
+        "error: s3://backups/: access denied",
         "  next: Give the role s3:ListBucket.",
         "        Then run it again: etcd-dr snapshot list",
     ]
 
 
-def test_evidence_and_traceback_come_with_debug_only() -> None:
-    """A person at night needs the sentence; whoever looks into it needs the rest."""
-    assert "ListObjectsV2" not in told(ERROR)[1]
-    assert "  action: ListObjectsV2" in told(ERROR, debug=True)[1].splitlines()
-    assert "Traceback" not in told(wrap_unexpected_error(KeyError("x")))[1]
-    assert "KeyError" in told(wrap_unexpected_error(KeyError("x")), debug=True)[1]
+def test_exit_status_can_be_overridden() -> None:
+    """Nagios plugins have their own exit statuses."""
+    status, _ = report_error(ERROR, status=3)
+
+    assert status == 3
 
 
-def test_json_error_is_one_line_with_the_promised_keys() -> None:
-    """docs/reference/json-output.md promises exactly these."""
-    _, text = told(ERROR, as_json=True)
+def test_control_characters_in_an_error_are_escaped() -> None:
+    _, text = report_error(ConfigError("is invalid\x1b[2J", subject="\x1b]0;x\x07"))
+
+    assert text.replace("\n", "").isprintable()
+
+
+def test_context_is_printed_only_in_debug_mode() -> None:
+    _, text = report_error(ERROR)
+    _, debug_text = report_error(ERROR, debug=True)
+
+    assert "ListObjectsV2" not in text
+    assert "  action: ListObjectsV2" in debug_text.splitlines()
+
+
+def test_traceback_is_printed_only_in_debug_mode() -> None:
+    with pytest.raises(KeyError) as raised:
+        raise KeyError("x")
+    error = wrap_unexpected_error(raised.value)
+
+    _, text = report_error(error)
+    _, debug_text = report_error(error, debug=True)
+
+    assert "Traceback" not in text
+    assert "Traceback" in debug_text
+    assert "KeyError" in debug_text
+
+
+def test_json_error_is_one_line_with_the_documented_keys() -> None:
+    """See docs/reference/json-output.md."""
+    _, text = report_error(ERROR, as_json=True)
 
     assert text.count("\n") == 1
-    said = {"message": ERROR.message, "subject": ERROR.subject, "next_step": ERROR.next_step, "context": ERROR.context}
-    assert json.loads(text) == {"error": {"code": "store.denied", "retryable": False, **said}}
+    fields = {
+        "message": ERROR.message,
+        "subject": ERROR.subject,
+        "next_step": ERROR.next_step,
+        "context": ERROR.context,
+    }
+    assert json.loads(text) == {"error": {"code": "store.denied", "retryable": False, **fields}}
 
 
-def test_what_nobody_expected_is_called_a_bug() -> None:
-    status, text = told(wrap_unexpected_error(ValueError("first line\nsecond line")))
+def test_unexpected_exception_is_reported_as_a_bug() -> None:
+    status, text = report_error(wrap_unexpected_error(ValueError("first line\nsecond line")))
 
     assert status == 70
     assert text.startswith("error: unexpected error (this is probably a bug in etcd-dr)")
@@ -304,50 +350,58 @@ def test_what_nobody_expected_is_called_a_bug() -> None:
     assert "--log-level debug" in text
 
 
-def test_code_leads_to_the_status_of_its_class() -> None:
-    """A level that was not reached ends as the error would that kept it."""
-    assert all(exit_status_for_code(kind.code) == kind.exit_status for kind in (IdentityMissing, MemberTimeout))
+def test_error_code_maps_to_the_exit_status_of_its_class() -> None:
+    """If an error prevents a verification level from running, the command exits with that error's status."""
+    assert all(
+        exit_status_for_code(error_type.code) == error_type.exit_status
+        for error_type in (IdentityMissing, MemberTimeout)
+    )
     assert exit_status_for_code("etcd.none") == exit_status_for_code("http.404") == 69
 
 
-def tree(kind: type[EtcdDrError] = EtcdDrError) -> Iterator[type[EtcdDrError]]:
-    for child in kind.__subclasses__():
+def error_subclasses(error_type: type[EtcdDrError] = EtcdDrError) -> Iterator[type[EtcdDrError]]:
+    for child in error_type.__subclasses__():
         yield child
-        yield from tree(child)
+        yield from error_subclasses(child)
 
 
-CLASSES = list(tree())
+ERROR_CLASSES = list(error_subclasses())
 
 
-def test_every_error_of_the_module_is_in_the_tree() -> None:
-    """One tree: nothing that is raised escapes the door that catches EtcdDrError."""
+def test_every_error_derives_from_the_base_class() -> None:
+    """The top-level handler catches EtcdDrError."""
     classes = {value for _, value in inspect.getmembers(errors, inspect.isclass) if value.__module__ == errors.__name__}
 
-    assert classes - {errors.Failure} == {EtcdDrError, *CLASSES}
+    assert classes - {errors.Failure} == {EtcdDrError, *ERROR_CLASSES}
 
 
 def test_codes_are_stable_slugs_and_unique() -> None:
-    """Alerts and scripts match on them."""
-    codes = [kind.code for kind in CLASSES]
+    """Alerts and scripts match on error codes."""
+    codes = [error_type.code for error_type in ERROR_CLASSES]
 
     assert len(set(codes)) == len(codes)
     assert all(re.fullmatch(r"[a-z0-9]+([._][a-z0-9]+)*", code) for code in codes)
-    assert all(kind.__doc__ for kind in CLASSES), "docs/reference/exit-statuses.md says when each is meant"
+    assert all(error_type.__doc__ for error_type in ERROR_CLASSES), (
+        "docs/reference/exit-statuses.md uses the docstrings"
+    )
 
 
-def test_error_reads_as_a_sentence_about_its_subject() -> None:
+def test_error_text_starts_with_the_subject() -> None:
     assert str(EtcdDrError("cannot be read", subject="/etc/x")) == "/etc/x: cannot be read"
     assert str(EtcdDrError("cannot be read")) == "cannot be read"
 
 
 def test_context_of_an_error_is_a_copy() -> None:
-    evidence: dict[str, str | int | float | bool | None] = {"bytes": 1}
-    error = EtcdDrError("x", context=evidence)
+    context: dict[str, str | int | float | bool | None] = {"bytes": 1}
+    error = EtcdDrError("x", context=context)
 
-    evidence["bytes"] = 2
+    context["bytes"] = 2
 
     assert error.context == {"bytes": 1}
 
 
-def test_every_status_is_explained() -> None:
-    assert set(STATUSES) == {kind.exit_status for kind in (EtcdDrError, *CLASSES)} | {0, READER_GONE_STATUS}
+def test_every_exit_status_is_documented() -> None:
+    assert set(STATUSES) == {error_type.exit_status for error_type in (EtcdDrError, *ERROR_CLASSES)} | {
+        0,
+        READER_GONE_STATUS,
+    }

@@ -20,7 +20,8 @@ def test_url_takes_precedence_over_a_directory_of_the_same_name(url, kind, tmp_p
 
     section = parse_store_url(url)
 
-    assert (section.kind, section.prefix) == (kind, "etcd")
+    assert section.kind == kind
+    assert section.prefix == "etcd"
 
 
 @pytest.mark.parametrize(

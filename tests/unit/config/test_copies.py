@@ -67,14 +67,16 @@ def test_invalid_copies_are_rejected(names, cause):
 def test_selected_copy_is_used_alone_with_its_own_retention(store):
     target = target_of(OFFSITE, store=store)
 
-    assert (target.retention.keep_daily, target.copies) == (30, ())
+    assert target.retention.keep_daily == 30
+    assert target.copies == ()
     assert [store.name for store in target.unselected_stores] == ["local"]
 
 
 def test_store_outside_the_cluster_is_not_linked_to_the_stores_of_the_cluster():
     target = target_of(OFFSITE, store="third")
 
-    assert (target.copies, target.unselected_stores) == ((), ())
+    assert target.copies == ()
+    assert target.unselected_stores == ()
 
 
 def test_url_that_matches_two_stores_is_rejected():

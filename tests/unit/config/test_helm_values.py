@@ -34,8 +34,11 @@ def target_of(text, environment):
 def test_settings_apply_outside_the_pod(text):
     target = target_of(text, CREDENTIALS)
 
-    assert (target.name, target.etcd.cacert, target.store_doubt) == ("prod", None, None)
-    assert (target.store.s3.bucket, target.store.s3.endpoint) == ("company-backups", "http://127.0.0.1:1")
+    assert target.name == "prod"
+    assert target.etcd.cacert is None
+    assert target.store_doubt is None
+    assert target.store.s3.bucket == "company-backups"
+    assert target.store.s3.endpoint == "http://127.0.0.1:1"
 
 
 def test_values_are_found_under_the_alias_of_a_dependency():
@@ -51,7 +54,7 @@ def test_values_with_two_aliases_are_rejected():
         target_of(text, CREDENTIALS)
 
 
-def test_own_variables_take_precedence_over_those_of_the_pod():
+def test_local_variables_take_precedence_over_the_variables_of_the_pod():
     assert target_of(VALUES, {**CREDENTIALS, "AWS_ENDPOINT_URL": "http://127.0.0.1:2"}).store.s3.endpoint is None
 
 

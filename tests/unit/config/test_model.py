@@ -1,4 +1,4 @@
-"""The model of the configuration: its page in docs/reference, its defaults, and what it costs to load."""
+"""Tests the configuration model: its reference page, its defaults and its import cost."""
 
 from __future__ import annotations
 
@@ -12,42 +12,44 @@ from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
 from tools.configuration_page import EXAMPLE, PAGE, render_page
 
-BUILT_ON_IMPORT = """
+LIST_BUILT_SCHEMAS_SCRIPT = """
 from etcd_dr.config.fields import Section
 import etcd_dr.config.model
-found = Section.__subclasses__()
-for kind in found: found += kind.__subclasses__()
-ours = [kind for kind in found if kind.__module__.startswith('etcd_dr')]
-print(len(ours) > 20, [kind.__name__ for kind in ours if kind.__pydantic_complete__])
+classes = Section.__subclasses__()
+for cls in classes:
+    classes += cls.__subclasses__()
+sections = [cls for cls in classes if cls.__module__.startswith('etcd_dr')]
+assert len(sections) > 20
+print([cls.__name__ for cls in sections if cls.__pydantic_complete__])
 """
 
 
-def sections(kind: type[Section] = Section) -> list[type[Section]]:
-    return [each for child in kind.__subclasses__() for each in (child, *sections(child))]
+def section_classes(section_class: type[Section] = Section) -> list[type[Section]]:
+    return [descendant for child in section_class.__subclasses__() for descendant in (child, *section_classes(child))]
 
 
-def test_page_is_current_explains_what_is_required_and_has_an_example_that_works() -> None:
-    """After a change of the model: make pages."""
-    made = render_page()
+def test_reference_page_is_up_to_date_and_has_a_valid_example() -> None:
+    """Run `make pages` after you change the model."""
+    page = render_page()
 
-    lines = [line for line in made.splitlines() if line.startswith("| `")]
+    lines = [line for line in page.splitlines() if line.startswith("| `")]
     assert len(lines) > 80
     assert not [line for line in lines if "**required**" in line and line.rstrip().endswith("|  |")]
     assert parse_config(EXAMPLE, {}, subject="the example").clusters[0].name == "prod"
-    if PAGE.parent.is_dir():  # the documentation is not part of every copy
-        assert PAGE.read_text(encoding="utf-8") == made
+    if PAGE.parent.is_dir():  # Some copies of the source tree omit the documentation.
+        assert PAGE.read_text(encoding="utf-8") == page
 
 
 def test_no_configuration_schema_is_built_on_import() -> None:
-    """pydantic takes milliseconds for each, and a command uses few of them."""
-    assert subprocess.check_output([sys.executable, "-c", BUILT_ON_IMPORT], text=True) == "True []\n"
+    """Each schema takes pydantic milliseconds to build, and a command uses only a few."""
+    assert subprocess.check_output([sys.executable, "-c", LIST_BUILT_SCHEMAS_SCRIPT], text=True) == "[]\n"
 
 
-def test_defaults_that_are_sections_are_valid() -> None:
-    """They are not checked when they are made, so this does it."""
-    assert Config in sections()
-    for kind in sections():
-        for field in kind.model_fields.values():
+def test_default_sections_are_valid() -> None:
+    """The defaults are constructed without validation."""
+    assert Config in section_classes()
+    for section_class in section_classes():
+        for field in section_class.model_fields.values():
             if isinstance(field.default, Section):
                 assert field.default == type(field.default)()
 

@@ -1,4 +1,7 @@
-"""Settings of leases, tripwire, page and receivers that could not work are refused at the start, not in an outage."""
+"""Tests the settings for leases, mass-deletion detection, the status page and notifications.
+
+Invalid settings must be rejected at startup, not during an outage.
+"""
 
 from __future__ import annotations
 
@@ -16,65 +19,62 @@ PAGER = {"name": "oncall", "format": "pagerduty", "routing_key_file": "/k"}
 
 
 @pytest.mark.parametrize(
-    ("section", "said"),
+    ("section", "settings"),
     [
-        pytest.param(LeaseSection, {"duration": "20s"}, id="a leader goes on for as long as the others wait"),
-        pytest.param(LeaseSection, {"request_timeout": "5s"}, id="a call on its way could arrive too late"),
-        pytest.param(LeaseSection, {"retry_period": "11s"}, id="one failed renewal costs the lease"),
-        pytest.param(LeaseSection, {"name": "Etcd_DR"}, id="no name for an object"),
-        pytest.param(
-            TripwireSection, {"within": "1m", "interval": "1m"}, id="one count has nothing to be compared with"
-        ),
+        pytest.param(LeaseSection, {"duration": "20s"}, id="lease duration does not exceed the renew deadline"),
+        pytest.param(LeaseSection, {"request_timeout": "5s"}, id="request could outlast the lease"),
+        pytest.param(LeaseSection, {"retry_period": "11s"}, id="no time to retry a failed renewal"),
+        pytest.param(LeaseSection, {"name": "Etcd_DR"}, id="invalid lease name"),
+        pytest.param(TripwireSection, {"within": "1m", "interval": "1m"}, id="window holds only one key count"),
         pytest.param(TripwireSection, {"ignore_prefixes": [""]}, id="every key is ignored"),
-        pytest.param(TripwireSection, {"fall_percent": 101}, id="more than all keys"),
-        pytest.param(TripwireSection, {"min_keys": 0}, id="no key is gone"),
-        pytest.param(PageSection, {"proxy": {"trusted_addresses": []}}, id="nobody is the proxy"),
-        pytest.param(PageSection, {"proxy": {"trusted_addresses": ["0.0.0.0/0"]}}, id="everybody is the proxy"),
-        pytest.param(PageSection, {"proxy": {"trusted_addresses": ["::/0"]}}, id="everybody with IPv6 is"),
-        pytest.param(
-            PageSection, {"proxy": {"trusted_addresses": ["10.0.0.7/8"]}}, id="an address is given as a network"
-        ),
-        pytest.param(PageSection, {"proxy": {**PROXY, "user_header": "X User"}}, id="no name for a header"),
-        pytest.param(PageSection, {"base_path": "etcd-dr"}, id="a relative path"),
-        pytest.param(PageSection, {"base_path": "/a/../b"}, id="a path that goes up"),
+        pytest.param(TripwireSection, {"fall_percent": 101}, id="percentage above 100"),
+        pytest.param(TripwireSection, {"min_keys": 0}, id="minimum of zero keys"),
+        pytest.param(PageSection, {"proxy": {"trusted_addresses": []}}, id="no trusted proxy address"),
+        pytest.param(PageSection, {"proxy": {"trusted_addresses": ["0.0.0.0/0"]}}, id="all IPv4 addresses are trusted"),
+        pytest.param(PageSection, {"proxy": {"trusted_addresses": ["::/0"]}}, id="all IPv6 addresses are trusted"),
+        pytest.param(PageSection, {"proxy": {"trusted_addresses": ["10.0.0.7/8"]}}, id="network with host bits set"),
+        pytest.param(PageSection, {"proxy": {**PROXY, "user_header": "X User"}}, id="invalid header name"),
+        pytest.param(PageSection, {"base_path": "etcd-dr"}, id="relative base path"),
+        pytest.param(PageSection, {"base_path": "/a/../b"}, id="path traversal"),
         pytest.param(PageSection, {"base_path": '/"><script>'}, id="markup in a path"),
-        pytest.param(PageSection, {"listen": "9380"}, id="a port alone"),
-        pytest.param(PageSection, {"tokenfile": "/run/token"}, id="a misspelt setting"),
+        pytest.param(PageSection, {"listen": "9380"}, id="port without a host"),
+        pytest.param(PageSection, {"tokenfile": "/run/token"}, id="misspelled key"),
         pytest.param(NotificationSection, {"name": "oncall", "format": "pagerduty"}, id="PagerDuty without a key"),
-        pytest.param(
-            NotificationSection, PAGER | {"url": "https://a", "url_file": "/u"}, id="PagerDuty with two addresses"
-        ),
+        pytest.param(NotificationSection, PAGER | {"url": "https://a", "url_file": "/u"}, id="PagerDuty with two URLs"),
         pytest.param(NotificationSection, PAGER | {"format": "slack", "url": "https://a"}, id="Slack with a key"),
-        pytest.param(NotificationSection, {"name": "oncall", "format": "teams"}, id="Teams without an address"),
+        pytest.param(NotificationSection, {"name": "oncall", "format": "teams"}, id="Teams without a URL"),
     ],
 )
-def test_mistake_is_refused(section: Any, said: dict[str, object]) -> None:
+def test_rejects_invalid_settings(section: Any, settings: dict[str, object]) -> None:
     with pytest.raises(ValidationError):
-        section.model_validate(said)
+        section.model_validate(settings)
 
 
-def test_whoever_says_nothing_has_leases_and_a_tripwire_and_opens_no_page() -> None:
-    leases, page = KubernetesSection().leases, PageSection()
+def test_defaults_enable_leases_and_mass_deletion_detection_but_not_the_page() -> None:
+    leases = KubernetesSection().leases
+    page = PageSection()
     times = (leases.duration, leases.renew_deadline, leases.retry_period, leases.request_timeout)
 
-    assert (leases.enabled, TripwireSection().enabled) == (True, True)
-    assert LeaseTimings(*(each.total_seconds() for each in times)) == LeaseTimings()
-    assert (page.enabled, page.listen, page.is_on_loopback) == (False, "127.0.0.1:9380", True)
+    assert leases.enabled
+    assert TripwireSection().enabled
+    assert LeaseTimings(*(duration.total_seconds() for duration in times)) == LeaseTimings()
+    assert not page.enabled
+    assert page.listen == "127.0.0.1:9380"
+    assert page.is_on_loopback
 
 
 @pytest.mark.parametrize("cluster", ["prod_1", "prod-.a", "a" * 63, "a_b"])
-def test_every_cluster_has_a_lease_of_its_own(cluster: str) -> None:
-    """Names that Kubernetes does not allow are changed, and never into those of another cluster."""
+def test_lease_names_are_valid_and_unique_per_cluster(cluster: str) -> None:
+    """Replacing the characters that Kubernetes does not allow must not cause collisions."""
     name = lease_name("etcd-dr", cluster)
 
-    assert all(each.isalnum() or each in "-." for each in name)
+    assert all(character.isalnum() or character in "-." for character in name)
     assert name != lease_name("etcd-dr", cluster.replace("_", "-").replace(".", "-") + "-")
-    assert len({lease_name("etcd-dr", each) for each in ("a_b", "a-b", "a.b")}) == 3
+    assert len({lease_name("etcd-dr", similar_name) for similar_name in ("a_b", "a-b", "a.b")}) == 3
 
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:9380", "[::]:9380", "10.0.0.5:9380", "node1:9380"])
-def test_nobody_is_served_from_elsewhere_without_being_asked(listen: str) -> None:
-    """The configuration is refused, so that the mistake is found at the start and not by a stranger."""
+def test_page_requires_authentication_on_a_non_loopback_address(listen: str) -> None:
     with pytest.raises(ValidationError, match=r"without authentication.*token_file or proxy"):
         PageSection(enabled=True, listen=listen)
 
@@ -84,5 +84,5 @@ def test_nobody_is_served_from_elsewhere_without_being_asked(listen: str) -> Non
 
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", "127.9.9.9:80", "[::1]:9380", "localhost:9380"])
 def test_loopback_needs_no_token(listen: str) -> None:
-    """Who is on the machine may read what `etcd-dr health` says anyway."""
+    """A local user can get the same information from `etcd-dr health`."""
     assert PageSection(enabled=True, listen=listen).is_on_loopback

@@ -1,4 +1,4 @@
-"""A kit's copy of one cluster's settings, and the files that it names."""
+"""Tests the export of a cluster's settings to a break-glass kit."""
 
 from __future__ import annotations
 
@@ -16,20 +16,19 @@ from etcd_dr.errors import ConfigError
 CLUSTER: dict[str, Any] = {"name": "prod", "store": "main", "etcd": {"endpoints": ["https://10.0.0.1:2379"]}}
 
 
-def target(cluster: dict[str, Any] | None = None, **top: Any) -> Target:
+def make_target(cluster: dict[str, Any] | None = None, **top_level_settings: Any) -> Target:
     document = {
         "stores": [{"name": "main", "s3": {"bucket": "backups", "secret_key_file": "/k/s", "access_key_file": "/k/a"}}],
         "encryption": {"recipients": ["age1x"], "identity_files": ["/k/id"]},
         "clusters": [{**CLUSTER, **(cluster or {})}],
-        **top,
+        **top_level_settings,
     }
-    [only] = resolve_all(parse_config(yaml.safe_dump(document), {}, subject="test"))
-    return only
+    [resolved] = resolve_all(parse_config(yaml.safe_dump(document), {}, subject="test"))
+    return resolved
 
 
-def test_kits_copy_means_the_same() -> None:
-    """Durations, lists and paths are spelled so that they are read again as they were."""
-    said = target(
+def test_exported_configuration_round_trips() -> None:
+    original = make_target(
         {
             "schedule": {"cron": "@hourly", "jitter": "90s"},
             "drill": {"max_age": "10d"},
@@ -46,16 +45,18 @@ def test_kits_copy_means_the_same() -> None:
         tools={"directories": ["/opt/etcd"]},
     )
 
-    [copy] = resolve_all(parse_config(export_cluster_yaml(said, cluster="prod"), {}, subject="kit"))
+    [copy] = resolve_all(parse_config(export_cluster_yaml(original, cluster="prod"), {}, subject="kit"))
 
-    assert copy == said
+    assert copy == original
 
 
-def test_named_files_are_those_that_must_be_brought() -> None:
-    """With the key that names each; places that etcd-dr makes itself are none."""
-    said = target({"etcd": {"endpoints": ["https://a:2379"], "cacert": "/k/ca", "cert": "/k/c", "key": "/k/key"}})
+def test_kit_prerequisites_list_each_referenced_file_with_its_setting() -> None:
+    """Paths that etcd-dr creates itself are not prerequisites."""
+    original = make_target(
+        {"etcd": {"endpoints": ["https://a:2379"], "cacert": "/k/ca", "cert": "/k/c", "key": "/k/key"}}
+    )
 
-    assert {key: str(path) for key, path in list_kit_prerequisites(said)} == {
+    assert {key: str(path) for key, path in list_kit_prerequisites(original)} == {
         "store.s3.access_key_file": "/k/a",
         "store.s3.secret_key_file": "/k/s",
         "etcd.cacert": "/k/ca",
@@ -65,9 +66,8 @@ def test_named_files_are_those_that_must_be_brought() -> None:
     }
 
 
-def test_kit_needs_a_way_to_the_cluster() -> None:
-    """A store alone recovers nothing."""
-    nobody = Target(name="prod", store=target().store)
+def test_export_requires_a_connection_to_the_cluster() -> None:
+    store_only = Target(name="prod", store=make_target().store)
 
     with pytest.raises(ConfigError, match="no connection to the cluster"):
-        export_cluster_yaml(nobody, cluster="prod")
+        export_cluster_yaml(store_only, cluster="prod")

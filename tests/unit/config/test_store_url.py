@@ -1,4 +1,4 @@
-"""A store as one word: directories and buckets, and nothing that leaks a secret."""
+"""Tests the parsing of `--store` values, which are paths, URLs or names of configured stores."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from etcd_dr.config.stores import DirectorySection, S3Section, StoreSection, par
 OFFSITE = StoreSection.model_validate({"name": "offsite", "s3": {"bucket": "backups", "endpoint": "https://minio"}})
 SETTINGS = {"endpoint": "https://s3.example:9000", "region": "eu-1", "path_style": True, "ca_file": "/pki/ca.crt"}
 KMS = {"sse": "aws:kms", "sse_kms_key_id": "arn:aws:kms:eu-1:1:key/2", "part_size_bytes": 5 << 20}
-NONSENSE = [
+MALFORMED_URLS = [
     *("", "http://example.com/bucket", "swift://backups", "/back\0ups", "~nobody-of-this-name/backups"),
     *("s3://", "s3:///prefix", "s3://AB", "s3://[", "s3://backups#fragment", "s3://backups/a/../b"),
     *("s3://key:hunter2@backups", "s3://backups?part_size_bytes=8M", "s3://backups?endpoint"),
     *("s3://backups?endpoint=nonsense", "file://host/backups", "file:backups?x=1://", "file:///backups?x=1"),
 ]
-REFUSED = {
+ERROR_PATTERNS = {
     "s3://backups?sse_kms_keyid=1": "did you mean sse_kms_key_id",
     "s3://backups?part-size-bytes=1": "did you mean part_size_bytes",
     "s3://backups?secret_key=hunter2": "did you mean secret_key_file",
@@ -32,9 +32,9 @@ REFUSED = {
     **dict.fromkeys(
         ["sftp:me@host:/backups", "b2:backups", "nas:/export", "rest:https://host/"], "unsupported store type"
     ),
-    **dict.fromkeys(NONSENSE, r"\w+"),
+    **dict.fromkeys(MALFORMED_URLS, r"\w+"),
 }
-AS_OTHERS_WRITE = {
+SUGGESTED_URLS = {
     "s3:s3.amazonaws.com/backups/etcd": "s3://backups/etcd",
     "s3:s3.eu-central-1.amazonaws.com/backups": "s3://backups?region=eu-central-1",
     "s3:minio:9000/backups": "s3://backups?endpoint=https://minio:9000",
@@ -46,57 +46,58 @@ AS_OTHERS_WRITE = {
 
 
 @pytest.fixture
-def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def working_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
     return tmp_path
 
 
-def test_directories_are_named_by_path_or_url(here: Path) -> None:
-    """What is written relative stays right when the process changes its directory."""
-    paths = {"/b": "/b", "file:///b/etcd": "/b/etcd", "file:///with%20space": "/with space", "./b": f"{here}/b"}
+def test_parses_a_directory_from_a_path_or_a_file_url(working_dir: Path) -> None:
+    """A relative path becomes absolute, so that it stays valid if the working directory changes."""
+    paths = {"/b": "/b", "file:///b/etcd": "/b/etcd", "file:///with%20space": "/with space", "./b": f"{working_dir}/b"}
 
     for text, path in paths.items():
         assert parse_store_url(text).directory == DirectorySection(path=Path(path))
 
 
 @pytest.mark.parametrize("settings", [SETTINGS, KMS])
-def test_bucket_url_carries_prefix_and_the_configurations_own_fields(settings: dict[str, object]) -> None:
+def test_parses_the_prefix_and_settings_of_an_s3_url(settings: dict[str, object]) -> None:
     query = "&".join(f"{name}={str(value).lower()}" for name, value in settings.items())
 
     section = parse_store_url(f"s3://backups/etcd/prod/?{query}")
 
-    assert (section.prefix, section.s3) == ("etcd/prod", S3Section.model_validate({"bucket": "backups", **settings}))
+    assert section.prefix == "etcd/prod"
+    assert section.s3 == S3Section.model_validate({"bucket": "backups", **settings})
 
 
-def test_every_setting_of_a_bucket_can_be_said_but_its_tags() -> None:
-    """Messages recommend settings, and whoever has a URL alone must be able to follow them."""
+def test_every_s3_setting_except_tags_is_a_url_parameter() -> None:
+    """Hints recommend settings, and users without a configuration file must be able to apply them."""
     for name in S3Section.model_fields.keys() - {"bucket", "tags"}:
         try:
             parse_store_url(f"s3://backups?{name}=1")
         except ValueError as error:
-            assert "unknown" not in str(error)  # noqa: PT017 - most take more than this value
+            assert "unknown" not in str(error)  # noqa: PT017 - the value 1 is invalid for most settings
 
 
-@pytest.mark.usefixtures("here")
-@pytest.mark.parametrize(("text", "pattern"), REFUSED.items())
-def test_what_is_no_store_is_refused_with_a_reason_and_no_secret(text: str, pattern: str) -> None:
+@pytest.mark.usefixtures("working_dir")
+@pytest.mark.parametrize(("text", "pattern"), ERROR_PATTERNS.items())
+def test_rejects_an_invalid_store_without_showing_secrets(text: str, pattern: str) -> None:
     with pytest.raises(ValueError, match=pattern) as raised:
         parse_store_url(text)
 
     assert "hunter2" not in str(raised.value)
 
 
-@pytest.mark.parametrize(("text", "right"), AS_OTHERS_WRITE.items())
-def test_bucket_as_others_write_it_is_refused_with_our_spelling(text: str, right: str) -> None:
-    """restic's spelling once became a local directory; what is named is a store that we take."""
-    with pytest.raises(ValueError, match=f"unsupported bucket URL format; use {re.escape(right)}"):
+@pytest.mark.parametrize(("text", "suggestion"), SUGGESTED_URLS.items())
+def test_suggests_a_valid_url_for_the_bucket_syntax_of_other_tools(text: str, suggestion: str) -> None:
+    """Regression test: restic's syntax was treated as the name of a local directory."""
+    with pytest.raises(ValueError, match=f"unsupported bucket URL format; use {re.escape(suggestion)}"):
         parse_store_url(text)
 
-    assert parse_store_url(right).s3 is not None
+    assert parse_store_url(suggestion).s3 is not None
 
 
 @pytest.mark.parametrize(
-    ("bucket", "said", "server"),
+    ("bucket", "endpoint", "expected"),
     [
         pytest.param(
             "backups",
@@ -113,26 +114,29 @@ def test_bucket_as_others_write_it_is_refused_with_our_spelling(text: str, right
         pytest.param(
             "backups", "https://backups.fra1.digitaloceanspaces.com", "https://fra1.digitaloceanspaces.com", id="Spaces"
         ),
-        pytest.param("backups", "http://backups.localhost:9000", "http://localhost:9000", id="this machine"),
+        pytest.param("backups", "http://backups.localhost:9000", "http://localhost:9000", id="localhost"),
         pytest.param(
-            "minio", "https://minio.example.com", "https://minio.example.com", id="server called like its bucket"
+            "minio", "https://minio.example.com", "https://minio.example.com", id="host has the same name as the bucket"
         ),
         pytest.param(
-            "backups", "https://x.supabase.co/storage/v1/s3", "https://x.supabase.co/storage/v1/s3", id="behind a path"
+            "backups",
+            "https://x.supabase.co/storage/v1/s3",
+            "https://x.supabase.co/storage/v1/s3",
+            id="endpoint with a base path",
         ),
     ],
 )
-def test_endpoint_that_was_copied_with_its_bucket_is_that_of_the_server(bucket: str, said: str, server: str) -> None:
-    assert S3Section(bucket=bucket, endpoint=said).endpoint == server
+def test_removes_the_bucket_name_from_the_endpoint(bucket: str, endpoint: str, expected: str) -> None:
+    assert S3Section(bucket=bucket, endpoint=endpoint).endpoint == expected
 
 
 @pytest.mark.parametrize(
-    ("said", "right"),
+    ("settings", "suggestion"),
     [
         pytest.param({"bucket": "s3://backups/etcd"}, "use bucket: backups, and set prefix: etcd", id="URL"),
         pytest.param({"bucket": "backups/etcd"}, "use bucket: backups, and set prefix: etcd", id="path"),
         pytest.param({"bucket": "arn:aws:s3:::backups/etcd"}, "use bucket: backups, and set prefix: etcd", id="ARN"),
-        pytest.param({"bucket": "my backups"}, "specify only the name", id="blank"),
+        pytest.param({"bucket": "my backups"}, "specify only the name", id="space in the name"),
         pytest.param(
             {"bucket": "backups", "endpoint": "s3.example.com/backups"},
             "use https://s3.example.com, or http",
@@ -140,12 +144,12 @@ def test_endpoint_that_was_copied_with_its_bucket_is_that_of_the_server(bucket: 
         ),
     ],
 )
-def test_bucket_of_the_configuration_is_answered_with_the_line_to_write(said: dict[str, str], right: str) -> None:
-    with pytest.raises(ValidationError, match=right):
-        S3Section.model_validate(said)
+def test_invalid_bucket_or_endpoint_gets_a_suggestion(settings: dict[str, str], suggestion: str) -> None:
+    with pytest.raises(ValidationError, match=suggestion):
+        S3Section.model_validate(settings)
 
 
-def test_url_that_is_printed_leads_back_with_all_that_was_said() -> None:
+def test_printed_url_round_trips_with_all_settings() -> None:
     for text in (
         "s3://backups/prod",
         "s3://backups/prod%20a?endpoint=http://minio:9000&region=eu-1&path_style=false&ca_file=/pki/ca.crt",
@@ -155,19 +159,19 @@ def test_url_that_is_printed_leads_back_with_all_that_was_said() -> None:
         assert parse_store_url(section.url_with_settings(f"s3://backups/{section.prefix}")) == section
 
 
-@pytest.mark.usefixtures("here")
-def test_what_may_mean_something_else_is_told() -> None:
-    """Files of variables name variables where no shell fills them in; earlier versions stored below a blank."""
-    assert all(reading in resolve_store("backups").ambiguity for reading in ("./backups", "s3://backups"))
+@pytest.mark.usefixtures("working_dir")
+def test_reports_ambiguous_names_unexpanded_variables_and_trailing_spaces() -> None:
+    """Variables in environment files are not expanded. Earlier releases kept a trailing space in the prefix."""
+    assert all(meaning in resolve_store("backups").ambiguity for meaning in ("./backups", "s3://backups"))
     assert "$HOME" in resolve_store("$HOME/backups").ambiguity
     assert "$(CLUSTER)" in resolve_store("s3://backups/$(CLUSTER)").note
     assert "%20" in resolve_store("s3://backups/prod ").note
     assert parse_store_url("s3://backups/prod%20").prefix == "prod "
-    assert not resolve_store("s3://backups/prod\r\n").note, "it never was a part"
+    assert not resolve_store("s3://backups/prod\r\n").note, "no release kept a line ending in the prefix"
 
 
-def test_printed_url_of_a_configured_store_has_what_leads_there() -> None:
-    """Its keys and the rest are found in the configuration again."""
+def test_printed_url_of_a_configured_store_has_only_its_location() -> None:
+    """The credentials and other settings are looked up in the configuration."""
     settings = {"bucket": "backups", "endpoint": "https://minio", "credentials_file": "/c", "sse": "AES256"}
     store = StoreSection.model_validate({"name": "offsite", "s3": settings})
 
@@ -178,85 +182,88 @@ def test_printed_url_of_a_configured_store_has_what_leads_there() -> None:
 
 
 @pytest.mark.parametrize("text", ["s3://backups/prod", "/mnt/backups", "file:///mnt/backups"])
-def test_what_stands_around_a_store_is_no_part_of_it(text: str) -> None:
-    """Files of variables come with Windows line ends, and with quotes that no shell takes away."""
-    for around in ("{} ", "{}\r", "{}\r\n", '"{}"', "'{}'", '{}"', " {}", "\ufeff{}", "\u201c{}\u201d"):
-        assert parse_store_url(around.format(text)) == parse_store_url(text)
+def test_strips_surrounding_whitespace_and_quotes(text: str) -> None:
+    """Environment files can have Windows line endings, and quotes that no shell removes."""
+    for template in ("{} ", "{}\r", "{}\r\n", '"{}"', "'{}'", '{}"', " {}", "\ufeff{}", "\u201c{}\u201d"):
+        assert parse_store_url(template.format(text)) == parse_store_url(text)
 
 
-def test_bare_word_is_a_directory_that_is_there(here: Path) -> None:
-    """As it always was: scripts use it."""
-    (here / "backups" / "etcd").mkdir(parents=True)
+def test_bare_name_of_an_existing_directory_is_not_ambiguous(working_dir: Path) -> None:
+    """Existing scripts rely on this."""
+    (working_dir / "backups" / "etcd").mkdir(parents=True)
 
     assert resolve_store("backups").section.directory == parse_store_url("./backups").directory
     assert not resolve_store("backups").ambiguity
     assert not resolve_store("backups/etcd", configured_stores=(OFFSITE,)).ambiguity
 
 
-def test_store_of_the_configuration_is_not_mixed_up_with_a_directory(here: Path) -> None:
-    """A new directory of the same name is refused; one that holds snapshots stays what it was, and the user is told."""
+def test_distinguishes_a_configured_store_from_a_directory_of_the_same_name(working_dir: Path) -> None:
+    """An empty directory makes the name ambiguous. A directory with snapshots is still used, with a note."""
     by_name = resolve_store("offsite", configured_stores=(OFFSITE,))
     assert by_name.section == OFFSITE
-    assert by_name.note == "", "it can mean nothing else"
+    assert by_name.note == ""
 
-    (here / "offsite").mkdir()
-    refused = resolve_store("offsite", configured_stores=(OFFSITE,))
-    (here / "offsite" / "v1").mkdir()
+    (working_dir / "offsite").mkdir()
+    ambiguous = resolve_store("offsite", configured_stores=(OFFSITE,))
+    (working_dir / "offsite" / "v1").mkdir()
     in_use = resolve_store("offsite", configured_stores=(OFFSITE,))
 
-    assert all(reading in refused.ambiguity for reading in ("./offsite", "the configured store"))
+    assert all(meaning in ambiguous.ambiguity for meaning in ("./offsite", "the configured store"))
     assert not in_use.ambiguity
     assert in_use.section.directory is not None
     assert "the configured store" in in_use.note
     assert resolve_store("./offsite", configured_stores=(OFFSITE,)).note == ""
 
 
-def test_directory_with_a_blank_in_its_name_stays_in_use(here: Path) -> None:
-    """And where there are two, the user says which."""
-    (here / "old ").mkdir()
-    assert parse_store_url(f"{here}/old ").directory == DirectorySection(path=here / "old ")
+def test_existing_directory_with_a_trailing_space_is_used_unless_ambiguous(working_dir: Path) -> None:
+    (working_dir / "old ").mkdir()
+    assert parse_store_url(f"{working_dir}/old ").directory == DirectorySection(path=working_dir / "old ")
 
-    (here / "old").mkdir()
-    assert "is ambiguous" in resolve_store(f"{here}/old ").ambiguity
+    (working_dir / "old").mkdir()
+    assert "is ambiguous" in resolve_store(f"{working_dir}/old ").ambiguity
 
 
-def test_url_of_a_clusters_folder_leads_to_its_store(here: Path) -> None:
-    """Our answers print it; a store that was made in such a place on purpose is left alone."""
-    folder = here / "a%20b" / "v1" / "prod"
+def test_url_of_a_cluster_folder_resolves_to_its_store(working_dir: Path) -> None:
+    """Commands print such URLs. If the folder itself contains a store, the URL refers to that store."""
+    folder = working_dir / "a%20b" / "v1" / "prod"
     (folder / "snapshots" / "x").mkdir(parents=True)
     (folder / "snapshots" / "x" / "data").touch()
     for text in (f"file://{folder}/", f"file://{folder}/snapshots/x/data", str(folder)):
-        found = resolve_store(text).folder_of
-        assert found is not None
-        assert (found[0].directory, found[1]) == (DirectorySection(path=here / "a%20b"), "prod")
+        store_and_cluster = resolve_store(text).folder_of
+        assert store_and_cluster is not None
+        assert store_and_cluster[0].directory == DirectorySection(path=working_dir / "a%20b")
+        assert store_and_cluster[1] == "prod"
 
     (folder / "v1").mkdir()
 
     assert resolve_store(str(folder)).folder_of is None
-    assert resolve_store(f"{here}/gone/v1/prod").folder_of is None, "it may be a mount that did not come up"
+    assert resolve_store(f"{working_dir}/missing/v1/prod").folder_of is None, "the path may be an unmounted volume"
 
 
-def test_folder_in_a_configured_bucket_has_its_settings() -> None:
-    """The URL that is printed has no room for the endpoint and the keys."""
-    said = resolve_store("s3://backups/v1/prod/", configured_stores=(OFFSITE,))
+def test_folder_in_a_configured_bucket_uses_the_configured_settings() -> None:
+    """The printed URL does not include the endpoint or the credentials."""
+    resolved = resolve_store("s3://backups/v1/prod/", configured_stores=(OFFSITE,))
 
-    assert said.section.s3 == OFFSITE.s3
-    assert said.folder_of == (OFFSITE, "prod")
+    assert resolved.section.s3 == OFFSITE.s3
+    assert resolved.folder_of == (OFFSITE, "prod")
     assert resolve_store("s3://backups/v1/prod/").section.s3 != OFFSITE.s3
 
 
-@pytest.mark.parametrize("ending", [" ", "\r", "\n", '"'])
-def test_names_in_the_configuration_end_without_what_a_template_left(ending: str) -> None:
-    """None of these ever worked. With a prefix it did, and leaving it out would begin a second, empty store."""
-    bucket = {name: text + ending for name, text in {"bucket": "backups", "endpoint": "https://minio"}.items()}
+@pytest.mark.parametrize("suffix", [" ", "\r", "\n", '"'])
+def test_strips_stray_trailing_characters_except_from_the_prefix(suffix: str) -> None:
+    """Templates can leave such characters.
+
+    They are valid in a prefix, so stripping them would select an empty store.
+    """
+    bucket = {name: text + suffix for name, text in {"bucket": "backups", "endpoint": "https://minio"}.items()}
 
     assert StoreSection.model_validate({"name": "offsite", "s3": bucket}).s3 == OFFSITE.s3
-    odd = StoreSection.model_validate({"name": "offsite", "prefix": f"prod{ending}", "s3": bucket})
-    assert odd.prefix == f"prod{ending}"
-    assert odd.note.endswith("change the prefix to 'prod'.")
+    with_prefix = StoreSection.model_validate({"name": "offsite", "prefix": f"prod{suffix}", "s3": bucket})
+    assert with_prefix.prefix == f"prod{suffix}"
+    assert with_prefix.note.endswith("change the prefix to 'prod'.")
 
 
 @given(st.text(max_size=60))
-def test_any_text_is_a_store_or_a_value_error(text: str) -> None:
+def test_arbitrary_text_raises_only_value_error(text: str) -> None:
     with contextlib.suppress(ValueError):
         parse_store_url(text)

@@ -1,4 +1,4 @@
-"""Durations and schedules as people write them. A row: the text, and what is read or the words of the refusal."""
+"""Tests the parsing of durations and schedules."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from etcd_dr.config.cluster import normalize_cron
 from etcd_dr.config.durations import format_config_duration, format_long_duration, parse_duration, parse_long_duration
 
-SPELLINGS = {
+DURATION_SPELLINGS = {
     timedelta(0): ["0s"],
     timedelta(milliseconds=250): ["250ms"],
     timedelta(seconds=30): ["30s"],
@@ -24,30 +24,30 @@ SPELLINGS = {
     timedelta(weeks=1): ["7d", "1 Week"],
     timedelta(weeks=2): ["2w"],
 }
-NO_DURATIONS = {
+DURATION_ERRORS = {
     "5 minutes": "use 5m",
     "2 Weeks": "use 2w",
     "1hour 30mins": "use 1h30m",
     "9 hrs": "9h",
     "1 hour and 30 minutes": "use 1h30m",
-    # They differ in length, and restic users write them.
+    # restic accepts months and years, but they have no fixed length.
     "5M": "months and years.*use 150d or 5min$",
     "6mo": "months and years.*use 180d$",
     "6 months": "months and years.*use 180d$",
     "1y": "months and years.*use 365d$",
     "2y5m7d3h": "months and years.*use 887d3h$",
-    # Guessing a unit is how a timeout becomes a thousand times too long.
+    # Guessing the unit could make a timeout a thousand times too long.
     **dict.fromkeys(
         ["", "30", "s", "-5m", "1h-5m", "5 moons", "1e3s", "9" * 400 + "d", "٣s"], "invalid duration|too long"
     ),
 }
-LONG_MINUTES = {"6min": 6, "1h30m": 90, "1d30m": 1470, "5m30s": 5.5, "180m": 180, "7d": 10080, "0m": 0}
-TWO_READINGS = {
+LONG_DURATIONS_IN_MINUTES = {"6min": 6, "1h30m": 90, "1d30m": 1470, "5m30s": 5.5, "180m": 180, "7d": 10080, "0m": 0}
+AMBIGUOUS_DURATION_ERRORS = {
     "6m": "months in restic but minutes in etcd-dr; use 180d or 6min$",
     "12m": "restic.*use 360d or 12min$",
     "5m7d3h": "restic.*use 157d3h or 5min7d3h$",
 }
-SCHEDULES = {
+SCHEDULE_SPELLINGS = {
     "*/30 * * * *": ["*/30 * * * *", "@every 30m"],
     "0 3 * * mon": ["0 3 * * mon"],
     "0 3 * * 1": [" 0  3 * *  1 "],
@@ -57,9 +57,9 @@ SCHEDULES = {
     "0 * * * *": ["@every 1h0m0s", "hourly"],
     "*/15 * * * *": ["every 15 min"],
     "* * * * *": ["1m"],
-    "*/60 * * * *": ["*/60 * * * *"],  # each hour, as cron has it
+    "*/60 * * * *": ["*/60 * * * *"],  # cron treats this as hourly.
 }
-NO_SCHEDULES = {
+SCHEDULE_ERRORS = {
     "CRON_TZ=Europe/Berlin 0 3 * * *": 'use cron: "0 3 * * *" and time_zone: Europe/Berlin',
     "TZ=UTC @daily": 'use cron: "@daily" and time_zone: UTC',
     **dict.fromkeys(["0 0 3 * * ?", "0 3 * * ? *", "0 3 * * * root", "03:00"], 'use "0 3 * * *"'),
@@ -75,45 +75,44 @@ NO_SCHEDULES = {
 }
 
 
-@pytest.mark.parametrize(("duration", "texts"), SPELLINGS.items(), ids=str)
-def test_durations_are_read_as_people_write_them(duration: timedelta, texts: list[str]) -> None:
+@pytest.mark.parametrize(("duration", "texts"), DURATION_SPELLINGS.items(), ids=str)
+def test_parses_common_duration_formats(duration: timedelta, texts: list[str]) -> None:
     assert {parse_duration(text) for text in texts} == {duration}
 
 
-@pytest.mark.parametrize(("text", "pattern"), NO_DURATIONS.items())
-def test_what_would_be_a_guess_is_refused_with_the_duration_to_write(text: str, pattern: str) -> None:
+@pytest.mark.parametrize(("text", "pattern"), DURATION_ERRORS.items())
+def test_explains_an_invalid_duration(text: str, pattern: str) -> None:
     with pytest.raises(ValueError, match=pattern):
         parse_duration(text)
 
 
-def test_long_time_that_has_one_reading_is_taken() -> None:
-    """Minutes behind hours are minutes, and nobody keeps backups for 180 months."""
-    assert {text: parse_long_duration(text) / timedelta(minutes=1) for text in LONG_MINUTES} == LONG_MINUTES
+def test_parses_an_unambiguous_long_duration() -> None:
+    """The unit `m` means minutes if the other units imply it, or if the value is implausible in months."""
+    assert {
+        text: parse_long_duration(text) / timedelta(minutes=1) for text in LONG_DURATIONS_IN_MINUTES
+    } == LONG_DURATIONS_IN_MINUTES
 
 
-@pytest.mark.parametrize(("text", "pattern"), TWO_READINGS.items())
-def test_long_time_in_m_names_both_readings(text: str, pattern: str) -> None:
-    """Of `keep_within: 6m` one reading deletes what the other keeps."""
+@pytest.mark.parametrize(("text", "pattern"), AMBIGUOUS_DURATION_ERRORS.items())
+def test_rejects_a_long_duration_that_could_be_months_or_minutes(text: str, pattern: str) -> None:
+    """Reading `keep_within: 6m` as minutes would delete snapshots that a restic user expects to keep."""
     with pytest.raises(ValueError, match=pattern):
         parse_long_duration(text)
 
 
 @given(st.integers(min_value=0, max_value=10**12).map(lambda count: timedelta(milliseconds=count)))
-def test_text_of_a_duration_is_read_back_as_the_same(duration: timedelta) -> None:
-    """What a kit writes into its configuration opens again."""
-    assert (
-        parse_duration(format_config_duration(duration))
-        == parse_long_duration(format_long_duration(duration))
-        == duration
-    )
+def test_formatted_duration_round_trips(duration: timedelta) -> None:
+    """The configuration in a break-glass kit contains formatted durations."""
+    assert parse_duration(format_config_duration(duration)) == duration
+    assert parse_long_duration(format_long_duration(duration)) == duration
 
 
-@pytest.mark.parametrize(("fields", "texts"), SCHEDULES.items(), ids=str)
-def test_what_means_one_schedule_is_taken(fields: str, texts: list[str]) -> None:
-    assert {normalize_cron(text) for text in texts} == {fields}
+@pytest.mark.parametrize(("cron", "texts"), SCHEDULE_SPELLINGS.items(), ids=str)
+def test_normalizes_a_schedule_to_a_cron_expression(cron: str, texts: list[str]) -> None:
+    assert {normalize_cron(text) for text in texts} == {cron}
 
 
-@pytest.mark.parametrize(("text", "line"), NO_SCHEDULES.items())
-def test_what_means_another_schedule_or_none_is_refused_with_the_line_to_write(text: str, line: str) -> None:
-    with pytest.raises(ValueError, match=re.escape(line)):
+@pytest.mark.parametrize(("text", "message"), SCHEDULE_ERRORS.items())
+def test_explains_an_invalid_schedule(text: str, message: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(message)):
         normalize_cron(text)

@@ -1,4 +1,4 @@
-"""The words of a command line: options anywhere, and what people type who know etcdctl, restic or velero."""
+"""Tests argument parsing, including the aliases and hints for users of etcdctl, restic and Velero."""
 
 from __future__ import annotations
 
@@ -23,18 +23,20 @@ def cli(tmp_path: Path) -> CommandLine:
     return CommandLine(tmp_path)
 
 
-@pytest.mark.parametrize("said", ALIASES)
-def test_what_only_looks_is_done_at_once(cli: CommandLine, said: str) -> None:
-    """The same as the command of ours: here, that no store or no member is known."""
-    habit, ours = cli(*said.split(), "--cluster", "-w", "json"), cli(*ALIASES[said].split(), "-w", "json")
+@pytest.mark.parametrize("alias", ALIASES)
+def test_read_only_alias_runs_the_equivalent_command(cli: CommandLine, alias: str) -> None:
+    """No store or endpoint is configured, so both commands fail with the same error."""
+    alias_result = cli(*alias.split(), "--cluster", "-w", "json")
+    command_result = cli(*ALIASES[alias].split(), "-w", "json")
 
-    assert (habit.status, habit.err) == (ours.status, ours.err)
-    assert any(word in habit.err for word in ("endpoints", "store", "configuration", "KEY"))
+    assert alias_result.status == command_result.status
+    assert alias_result.err == command_result.err
+    assert any(word in alias_result.err for word in ("endpoints", "store", "configuration", "KEY"))
 
 
-LISTS = ("snapshots", "snapshot list", "get snapshot", "describe backup", "snapshot get")
-HABITS = {
-    **{f"{said} latest --store s": "snapshot show latest --store s" for said in LISTS},
+LIST_COMMANDS = ("snapshots", "snapshot list", "get snapshot", "describe backup", "snapshot get")
+EQUIVALENT_COMMANDS = {
+    **{f"{command_line} latest --store s": "snapshot show latest --store s" for command_line in LIST_COMMANDS},
     **dict.fromkeys(("--version", "-V", "-v"), "version"),
     "--version -o json": "version -o json",
     "--repo s snapshots --latest 1": "snapshot list --store s --limit 1",
@@ -48,15 +50,17 @@ HABITS = {
 }
 
 
-@pytest.mark.parametrize("said", HABITS)
-def test_habit_means_what_it_means_elsewhere(cli: CommandLine, monkeypatch: pytest.MonkeyPatch, said: str) -> None:
+@pytest.mark.parametrize("command_line", EQUIVALENT_COMMANDS)
+def test_accepts_the_syntax_of_other_tools(
+    cli: CommandLine, monkeypatch: pytest.MonkeyPatch, command_line: str
+) -> None:
     monkeypatch.chdir(cli.directory)
     Path("s").mkdir(mode=0o700)
 
-    assert cli(*said.split()) == cli(*HABITS[said].split())
+    assert cli(*command_line.split()) == cli(*EQUIVALENT_COMMANDS[command_line].split())
 
 
-OTHER_MEANINGS = {
+EXPECTED_HINTS = {
     "snapshot list -o name": "-o json | jq",
     "snapshot status x.db -w fields": "-o json | jq",
     "snapshot list -n kube-system": "--limit 5",
@@ -93,34 +97,34 @@ OTHER_MEANINGS = {
 }
 
 
-@pytest.mark.parametrize("said", OTHER_MEANINGS)
-def test_what_means_something_else_elsewhere_is_answered_with_what_to_write(cli: CommandLine, said: str) -> None:
-    answer = cli(*said.split())
+@pytest.mark.parametrize("command_line", EXPECTED_HINTS)
+def test_unsupported_syntax_of_other_tools_gets_a_hint(cli: CommandLine, command_line: str) -> None:
+    result = cli(*command_line.split())
 
-    assert answer.status == UsageError.exit_status
-    assert OTHER_MEANINGS[said] in answer.err.partition("next: ")[2]
-
-
-@pytest.mark.parametrize("said", COMMAND_HINTS)
-def test_what_changes_something_is_answered_with_the_way_to_do_it(cli: CommandLine, said: str) -> None:
-    answer = cli(*said.split(), "x.db", "--data-dir", "new")
-
-    assert answer.status == UsageError.exit_status
-    assert answer.err.startswith(f"error: {said}: no such command\n  next: ")
-    assert "etcd-dr " in answer.err.partition("next: ")[2]
+    assert result.status == UsageError.exit_status
+    assert EXPECTED_HINTS[command_line] in result.err.partition("next: ")[2]
 
 
-@pytest.mark.parametrize("said", OPTION_HINTS)
-def test_option_of_etcdctl_that_is_none_here_is_answered_with_what_to_say(cli: CommandLine, said: str) -> None:
-    for words, command in (((f"{said}=x", "members"), "etcd-dr"), (("members", said), "etcd-dr members")):
-        answer = cli(*words)
+@pytest.mark.parametrize("command_line", COMMAND_HINTS)
+def test_modifying_command_of_another_tool_is_rejected_with_a_hint(cli: CommandLine, command_line: str) -> None:
+    result = cli(*command_line.split(), "x.db", "--data-dir", "new")
 
-        assert answer.status == UsageError.exit_status
-        assert answer.err == f"error: {said}: no such option for '{command}'\n  next: {OPTION_HINTS[said]}\n"
+    assert result.status == UsageError.exit_status
+    assert result.err.startswith(f"error: {command_line}: no such command\n  next: ")
+    assert "etcd-dr " in result.err.partition("next: ")[2]
+
+
+@pytest.mark.parametrize("option", OPTION_HINTS)
+def test_unsupported_etcdctl_option_is_rejected_with_a_hint(cli: CommandLine, option: str) -> None:
+    for args, command in (((f"{option}=x", "members"), "etcd-dr"), (("members", option), "etcd-dr members")):
+        result = cli(*args)
+
+        assert result.status == UsageError.exit_status
+        assert result.err == f"error: {option}: no such option for '{command}'\n  next: {OPTION_HINTS[option]}\n"
 
 
 @pytest.mark.parametrize(
-    "words",
+    "command_line",
     [
         "snapshot list --limit x",
         "snapshot list -n 0",
@@ -140,57 +144,67 @@ def test_option_of_etcdctl_that_is_none_here_is_answered_with_what_to_say(cli: C
         "snapshot fetch latest extra --to x.db",
     ],
 )
-def test_hint_for_another_tool_is_not_given_where_it_does_not_apply(cli: CommandLine, words: str) -> None:
-    text = cli(*words.split()).err.partition("next: ")[2]
+def test_other_usage_errors_get_only_the_generic_hint(cli: CommandLine, command_line: str) -> None:
+    text = cli(*command_line.split()).err.partition("next: ")[2]
 
     assert re.fullmatch(r"For usage, run:\n +etcd-dr [a-z ]+ --help\n", text)
 
 
-def test_nearest_word_wins_and_lists_add_up() -> None:
+def test_later_options_override_earlier_ones_and_lists_are_concatenated() -> None:
     earlier = GlobalOptions(store="/a", recipient=["one"], output=OutputFormat.JSON, no_encryption=True)
 
     options = GlobalOptions(store="/b", recipient=["two"]).merged_with(earlier)
 
-    assert (options.store, options.recipient) == ("/b", ["one", "two"])
-    assert (options.output, options.no_encryption) == (OutputFormat.JSON, True)
+    assert options.store == "/b"
+    assert options.recipient == ["one", "two"]
+    assert options.output == OutputFormat.JSON
+    assert options.no_encryption
 
 
-def test_form_of_the_answer_may_be_asked_for_anywhere(cli: CommandLine) -> None:
-    """As cobra's persistent flags, which etcdctl's users know, and with etcdctl's own name for it."""
-    for words in ("--output json version", "version -w json", "--write-out=json version", "-o yaml version -o json"):
-        assert cli(*words.split()).document["version"] == __version__
+def test_output_format_can_be_specified_in_any_position(cli: CommandLine) -> None:
+    """This matches etcdctl, whose --write-out option is a persistent Cobra flag."""
+    for command_line in (
+        "--output json version",
+        "version -w json",
+        "--write-out=json version",
+        "-o yaml version -o json",
+    ):
+        assert cli(*command_line.split()).document["version"] == __version__
     assert cli("version", "-o", "yaml").out.startswith("version: ")
 
 
-def test_errors_follow_the_form_of_the_answer(cli: CommandLine) -> None:
-    """On standard error alone, and also where the words could not be read as a whole."""
-    for words in ("-o json snapshot show", "snapshot show --write-out=json"):
-        done = cli(*words.split(), "--store", cli.store)
-        assert (done.status, done.out, done.error["code"]) == (66, "", "snapshot.not_found")
+def test_errors_use_the_requested_output_format(cli: CommandLine) -> None:
+    """Errors go only to stderr. The format applies even if the other arguments cannot be parsed."""
+    for command_line in ("-o json snapshot show", "snapshot show --write-out=json"):
+        result = cli(*command_line.split(), "--store", cli.store)
+        assert result.status == 66
+        assert result.out == ""
+        assert result.error["code"] == "snapshot.not_found"
     assert cli("members", "--nonsense", "-o", "json").error["code"] == "usage"
 
 
 def test_endpoints_may_be_repeated_or_separated_by_commas(cli: CommandLine) -> None:
-    """As etcdctl has it; those before the command's name are a default that those behind it replace."""
-    with closed_port() as one, closed_port() as two, closed_port() as other:
-        default, *said = (f"http://127.0.0.1:{port}" for port in (other, one, two))
+    """This matches etcdctl. Endpoints after the command name replace the endpoints before it."""
+    with closed_port() as first, closed_port() as second, closed_port() as other:
+        default, *endpoints = (f"http://127.0.0.1:{port}" for port in (other, first, second))
 
-        for words in ([said[0], "--endpoints", said[1]], [",".join(said)]):
-            done = cli("--endpoints", default, "members", "--endpoints", *words, "-o", "json")
-            assert [member["endpoint"] for member in done.document["members"]] == said
+        for args in ([endpoints[0], "--endpoints", endpoints[1]], [",".join(endpoints)]):
+            result = cli("--endpoints", default, "members", "--endpoints", *args, "-o", "json")
+            assert [member["endpoint"] for member in result.document["members"]] == endpoints
 
 
 @pytest.mark.parametrize("verb", ["run", "resume", "abort"])
 @pytest.mark.parametrize("option", ["--insecure-skip-tls-verify", "--insecure-skip-tls-verify=true"])
-def test_recovery_is_not_carried_out_with_members_that_nobody_checks(cli: CommandLine, verb: str, option: str) -> None:
-    """An impostor could have it give up a good member. Nobody is asked anything before that is said."""
-    done = cli("recover", verb, "--endpoints", "https://localhost:2379", option, stdin="")
+def test_recovery_rejects_disabled_tls_verification(cli: CommandLine, verb: str, option: str) -> None:
+    """An impostor could make the recovery discard a healthy member. The check precedes any request or prompt."""
+    result = cli("recover", verb, "--endpoints", "https://localhost:2379", option, stdin="")
 
-    assert (done.status, "--cacert FILE" in done.err) == (64, True)
-    assert "etcd-dr recover assess --endpoints https://localhost:2379 --insecure-skip-tls-verify" in done.err
+    assert result.status == 64
+    assert "--cacert FILE" in result.err
+    assert "etcd-dr recover assess --endpoints https://localhost:2379 --insecure-skip-tls-verify" in result.err
 
 
-MISTYPED = {
+USAGE_ERRORS = {
     "snapshot lst": "Did you mean 'list'?",
     "helth": "Did you mean 'health'?",
     "snapshot": "missing command",
@@ -208,16 +222,18 @@ MISTYPED = {
 }
 
 
-@pytest.mark.parametrize("said", MISTYPED)
-def test_mistyped_command_line_is_a_usage_error_that_names_the_help(cli: CommandLine, said: str) -> None:
-    done = cli(*said.split())
+@pytest.mark.parametrize("command_line", USAGE_ERRORS)
+def test_usage_error_states_the_cause_and_refers_to_the_help(cli: CommandLine, command_line: str) -> None:
+    result = cli(*command_line.split())
 
-    assert (done.status, done.err[:7], "--help" in done.err) == (64, "error: ", True)
-    assert MISTYPED[said].lower() in done.err.lower()
+    assert result.status == 64
+    assert result.err.startswith("error: ")
+    assert "--help" in result.err
+    assert USAGE_ERRORS[command_line].lower() in result.err.lower()
 
 
-def test_file_to_write_may_be_a_link_that_leads_nowhere_yet(tmp_path: Path) -> None:
-    """Only a file that is there has to be readable."""
+def test_output_path_can_be_a_dangling_symlink(tmp_path: Path) -> None:
+    """Only an existing file has to be readable."""
     (tmp_path / "key").symlink_to(tmp_path / "later")
 
     _, options = ROOT.parse(["keygen", "--to", str(tmp_path / "key")], ParseState())
