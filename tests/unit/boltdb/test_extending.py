@@ -161,6 +161,7 @@ def test_extended_database_has_every_record_and_reports_the_leases_in_use(
 
 
 @given(st.integers(0, 1 << 30), st.integers(20, 200), st.tuples(*[st.floats(0, 1)] * 3), SHAPES)
+@example(1, 30, (0.1, 0.1, 1.0), Shape(inline=False))  # The search for old versions stops early.
 @example(1, 200, (0.5, 0.5, 1.0), Shape())  # All the old records are already compacted.
 @example(1, 200, (0.5, 1.0, 1.0), Shape())  # There are no new records.
 def test_dropping_compacted_records_preserves_keys_versions_and_hash_kv(
