@@ -1,4 +1,4 @@
-"""What only the real libraries show: all frames, an exact end, bounded memory; armor, passphrases and signals."""
+"""Tests the codec with the real compression and age libraries: framing, corruption, memory use and signals."""
 
 from __future__ import annotations
 
@@ -21,117 +21,124 @@ from etcd_dr.adapters.codec import AgeIdentity, EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, UnsupportedFormat
 
-PLAIN = random.Random(5).randbytes(100_000) + bytes(700_000)
+PLAINTEXT = random.Random(5).randbytes(100_000) + bytes(700_000)
 ALICE = pyrage.x25519.Identity.generate()
 DECODER = EnvelopeDecoder([AgeIdentity("alice", ALICE)])
 
 
-def zstd(plain: bytes, **settings: object) -> bytes:
-    return zstandard.ZstdCompressor(**settings).compress(plain)
+def zstd(plaintext: bytes, **settings: object) -> bytes:
+    return zstandard.ZstdCompressor(**settings).compress(plaintext)
 
 
-PACKERS: dict[str, Callable[[bytes], bytes]] = {
-    "zstd": lambda plain: zstd(plain, write_checksum=True),
+COMPRESSORS: dict[str, Callable[[bytes], bytes]] = {
+    "zstd": lambda plaintext: zstd(plaintext, write_checksum=True),
     "gzip": gzip.compress,
     "zlib": zlib.compress,
     "bzip2": bz2.compress,
-    "xz": lambda plain: lzma.compress(plain, preset=1),
+    "xz": lambda plaintext: lzma.compress(plaintext, preset=1),
 }
 
 
-def unpacked(name: str, body: bytes, *, limit_bytes: int = 1 << 30, chunk_bytes: int = 10_007) -> bytes:
-    out = bytearray()
+def decode(stage: str, body: bytes, *, limit_bytes: int = 1 << 30, chunk_bytes: int = 10_007) -> bytes:
+    output = bytearray()
     chunks = (body[start : start + chunk_bytes] for start in range(0, len(body), chunk_bytes))
-    DECODER.decode(chunks, out.extend, stages=(StageFacts(name=name),), subject="a file", limit_bytes=limit_bytes)
-    return bytes(out)
+    DECODER.decode(chunks, output.extend, stages=(StageFacts(name=stage),), subject="a file", limit_bytes=limit_bytes)
+    return bytes(output)
 
 
-@pytest.mark.parametrize("name", PACKERS)
-def test_each_format_is_undone_whatever_the_chunks_and_several_members_are_one_file(name: str) -> None:
-    pack, body = PACKERS[name], PACKERS[name](PLAIN)
+@pytest.mark.parametrize("stage", COMPRESSORS)
+def test_decompresses_any_chunk_size_and_concatenated_streams(stage: str) -> None:
+    compress = COMPRESSORS[stage]
+    body = compress(PLAINTEXT)
 
-    assert unpacked(name, body) == unpacked(name, body, chunk_bytes=1 << 22) == PLAIN
-    assert unpacked(name, pack(PLAIN[-3_000:]), chunk_bytes=1) == PLAIN[-3_000:]
-    assert unpacked(name, pack(b"first ") + pack(b"second")) == b"first second"
+    assert decode(stage, body) == decode(stage, body, chunk_bytes=1 << 22) == PLAINTEXT
+    assert decode(stage, compress(PLAINTEXT[-3_000:]), chunk_bytes=1) == PLAINTEXT[-3_000:]
+    assert decode(stage, compress(b"first ") + compress(b"second")) == b"first second"
 
 
 def test_skippable_zstd_frames_are_skipped() -> None:
-    """pzstd and seekable zstd put frames of their own between and behind the data."""
+    """pzstd and seekable zstd insert metadata frames between and after the data frames."""
     skippable = struct.pack("<II", 0x184D2A50, 5) + b"index"
 
-    assert unpacked("zstd", skippable + zstd(PLAIN) + skippable) == PLAIN
+    assert decode("zstd", skippable + zstd(PLAINTEXT) + skippable) == PLAINTEXT
 
 
-@pytest.mark.parametrize("name", PACKERS)
-def test_file_that_is_cut_followed_changed_or_an_error_page_is_damage(name: str) -> None:
-    short, body = PACKERS[name](PLAIN[:5_000]), PACKERS[name](PLAIN)
-    cut = [short[:size] for size in (*range(0, len(short), 97), len(short) - 1)]
+@pytest.mark.parametrize("stage", COMPRESSORS)
+def test_rejects_truncation_trailing_data_bit_flips_and_error_pages(stage: str) -> None:
+    short = COMPRESSORS[stage](PLAINTEXT[:5_000])
+    body = COMPRESSORS[stage](PLAINTEXT)
+    truncated = [short[:size] for size in (*range(0, len(short), 97), len(short) - 1)]
     flipped = body[:50_000] + bytes([body[50_000] ^ 4]) + body[50_001:]
 
-    for spoiled in (*cut, body + b"x", body + b"other bytes" * 1_000, flipped, b"<html>503 Unavailable</html>" * 50):
-        with pytest.raises(SnapshotDamaged) as caught:
-            unpacked(name, spoiled)
-        assert caught.value.subject == "a file"
+    for corrupted in (
+        *truncated,
+        body + b"x",
+        body + b"other bytes" * 1_000,
+        flipped,
+        b"<html>503 Unavailable</html>" * 50,
+    ):
+        with pytest.raises(SnapshotDamaged) as raised:
+            decode(stage, corrupted)
+        assert raised.value.subject == "a file"
 
 
 @pytest.mark.parametrize(
-    ("name", "size_mib", "most_mib"),
+    ("stage", "size_mib", "max_memory_mib"),
     [("zstd", 256, 160), ("gzip", 24, 16), ("zlib", 24, 16), ("bzip2", 24, 16), ("xz", 24, 16)],
 )
-def test_a_bomb_is_refused_at_the_limit_with_little_memory(name: str, size_mib: int, most_mib: int) -> None:
-    """A small file that stands for very much costs neither disk nor memory beyond the limit."""
-    body = PACKERS[name](bytes(size_mib << 20))
+def test_rejects_a_decompression_bomb_with_bounded_memory(stage: str, size_mib: int, max_memory_mib: int) -> None:
+    body = COMPRESSORS[stage](bytes(size_mib << 20))
     limit = 4 << 20
 
     tracemalloc.start()
-    with pytest.raises(SnapshotDamaged) as caught:
-        unpacked(name, body, limit_bytes=limit, chunk_bytes=1 << 20)
+    with pytest.raises(SnapshotDamaged) as raised:
+        decode(stage, body, limit_bytes=limit, chunk_bytes=1 << 20)
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
-    assert caught.value.context["limit_bytes"] == limit
-    assert peak < most_mib << 20
+    assert raised.value.context["limit_bytes"] == limit
+    assert peak < max_memory_mib << 20
 
 
-def test_a_window_too_large_is_refused_by_name() -> None:
-    """A frame that would need gigabytes to decode is not tried; the stock program is named."""
+def test_reports_an_oversized_zstd_window_as_unsupported() -> None:
+    """Decoding such a frame could take gigabytes of memory."""
     settings = zstandard.ZstdCompressionParameters.from_level(1, window_log=29)
     compressor = zstandard.ZstdCompressor(compression_params=settings).compressobj()
-    body = compressor.compress(PLAIN) + compressor.flush()
+    body = compressor.compress(PLAINTEXT) + compressor.flush()
 
     with pytest.raises(UnsupportedFormat, match="window"):
-        unpacked("zstd", body)
+        decode("zstd", body)
 
 
-def test_a_dictionary_is_refused_by_name() -> None:
-    """Without its dictionary such a frame cannot be read, and it is not damaged either."""
+def test_reports_a_zstd_dictionary_as_unsupported() -> None:
+    """The frame is unreadable without its dictionary, but it is not damaged."""
     samples = [b"/registry/pods/%d " % number * 20 for number in range(3_000)]
     body = zstd(samples[5] * 9, dict_data=zstandard.train_dictionary(4_000, samples))
 
     with pytest.raises(UnsupportedFormat, match="dictionary"):
-        unpacked("zstd", body)
+        decode("zstd", body)
 
 
 @pytest.mark.parametrize("chunk_bytes", [7, 10_007])
-@pytest.mark.parametrize("name", ["gzip", "xz", "bzip2"])
-def test_zeros_behind_the_end_are_no_damage(name: str, chunk_bytes: int) -> None:
-    """Tapes and `dd` fill up a block; other bytes are still refused."""
-    packed = PACKERS[name](PLAIN[:3_000])
+@pytest.mark.parametrize("stage", ["gzip", "xz", "bzip2"])
+def test_accepts_only_zeros_as_trailing_padding(stage: str, chunk_bytes: int) -> None:
+    """Tape drives and `dd` pad the last block with zeros."""
+    compressed = COMPRESSORS[stage](PLAINTEXT[:3_000])
 
-    assert unpacked(name, packed + bytes(512), chunk_bytes=chunk_bytes) == PLAIN[:3_000]
+    assert decode(stage, compressed + bytes(512), chunk_bytes=chunk_bytes) == PLAINTEXT[:3_000]
     with pytest.raises(SnapshotDamaged):
-        unpacked(name, packed + bytes(512) + b"more", chunk_bytes=chunk_bytes)
+        decode(stage, compressed + bytes(512) + b"more", chunk_bytes=chunk_bytes)
 
 
 BLOCK = random.Random(11).randbytes(1 << 20)
 
 
 class Stopped(Exception):
-    """What a handler of SIGTERM may raise."""
+    """An exception that a SIGTERM handler might raise."""
 
 
 @pytest.fixture
-def stop_soon() -> Iterator[None]:
+def raise_on_alarm() -> Iterator[None]:
     def handler(*_: object) -> None:
         raise Stopped
 
@@ -143,8 +150,10 @@ def stop_soon() -> Iterator[None]:
 
 @pytest.mark.parametrize("attempt", range(20))
 @pytest.mark.parametrize("zstd_level", [1, None], ids=["zstd-and-age", "age"])
-def test_the_exception_of_a_signal_handler_comes_through(stop_soon: None, attempt: int, zstd_level: int | None) -> None:
-    """A stop that arrives while the library computes ends the encoding as a stop, whenever it comes."""
+def test_propagates_an_exception_from_a_signal_handler(
+    raise_on_alarm: None, attempt: int, zstd_level: int | None
+) -> None:
+    """Each attempt delivers the signal at a different time, so that some signals interrupt native code."""
     encoder = EnvelopeEncoder(zstd_level=zstd_level, recipients=parse_recipients([str(ALICE.to_public())]))
 
     def until_stopped() -> Iterator[bytes]:
@@ -156,15 +165,15 @@ def test_the_exception_of_a_signal_handler_comes_through(stop_soon: None, attemp
         encoder.encode(until_stopped(), len)
 
 
-# What `age --passphrase` writes at the start; making one takes seconds of key stretching.
-PASSPHRASE = (
+# The start of a file from `age --passphrase`. It is hardcoded because key derivation takes seconds.
+PASSPHRASE_ENCRYPTED = (
     b"age-encryption.org/v1\n-> scrypt PSoSJgQkIYgRmqfvZEzXoQ 18\n"
     b"AzDN5xHkSlBcfrY2BmJPFVwPZuWrFEbZYPfFjYkmnmY\n"
     b"--- F2MLzDm9zZl0J5CNPx5p5S4t6VNnMbgPLWi9RfPgJjE\n" + BLOCK[:64]
 )
 
 
-def _armored(body: bytes) -> bytes:
+def armor(body: bytes) -> bytes:
     return b"-----BEGIN AGE ENCRYPTED FILE-----\n%b-----END AGE ENCRYPTED FILE-----\n" % b"".join(
         base64.b64encode(body[start : start + 48]) + b"\n" for start in range(0, len(body), 48)
     )
@@ -173,61 +182,67 @@ def _armored(body: bytes) -> bytes:
 ARMORED = pyrage.encrypt(BLOCK[:100_000], [ALICE.to_public()], armored=True)
 
 
-def test_armored_files_are_recognised_and_opened() -> None:
-    assert unpacked("age", ARMORED) == BLOCK[:100_000]
+def test_decrypts_an_armored_file() -> None:
+    assert decode("age", ARMORED) == BLOCK[:100_000]
 
 
 @pytest.mark.parametrize(
-    ("body", "kind", "words"),
+    ("body", "error_type", "message"),
     [
-        pytest.param(ARMORED[:-30], SnapshotDamaged, None, id="armor that is cut"),
-        pytest.param(ARMORED + b"xyz", SnapshotDamaged, None, id="armor that is followed by more"),
-        pytest.param(PASSPHRASE, UnsupportedFormat, "passphrase", id="a passphrase, which no identity opens"),
-        pytest.param(_armored(PASSPHRASE), UnsupportedFormat, "passphrase", id="a passphrase in armor"),
-        *[
-            pytest.param(body, SnapshotDamaged, None, id=f"no age file: {body[:9]!r}")
-            for body in (b"", b"x", b"hello, this is a text\n" * 9, b"age-encryption.org/v1\n", bytes(9000))
-        ],
+        pytest.param(ARMORED[:-30], SnapshotDamaged, None, id="truncated armor"),
+        pytest.param(ARMORED + b"xyz", SnapshotDamaged, None, id="data after the armor"),
+        pytest.param(PASSPHRASE_ENCRYPTED, UnsupportedFormat, "passphrase", id="encrypted with a passphrase"),
+        pytest.param(
+            armor(PASSPHRASE_ENCRYPTED), UnsupportedFormat, "passphrase", id="armored and encrypted with a passphrase"
+        ),
+        pytest.param(b"", SnapshotDamaged, None, id="empty"),
+        pytest.param(b"x", SnapshotDamaged, None, id="single byte"),
+        pytest.param(b"hello, this is a text\n" * 9, SnapshotDamaged, None, id="text"),
+        pytest.param(b"age-encryption.org/v1\n", SnapshotDamaged, None, id="version line only"),
+        pytest.param(bytes(9000), SnapshotDamaged, None, id="zeros"),
     ],
 )
-def test_what_cannot_be_opened_is_refused(body: bytes, kind: type[Exception], words: str | None) -> None:
-    with pytest.raises(kind, match=words):
-        unpacked("age", body)
+def test_rejects_an_invalid_or_unsupported_age_file(
+    body: bytes, error_type: type[Exception], message: str | None
+) -> None:
+    with pytest.raises(error_type, match=message):
+        decode("age", body)
 
 
-def test_unknown_recipients_are_said_to_be_unknown() -> None:
-    """A file without a manifest does not tell whose it is: X25519 recipients are anonymous."""
+def test_decryption_error_reports_that_the_recipients_are_unknown() -> None:
+    """X25519 stanzas are anonymous, so only a manifest can identify the recipients."""
     body = pyrage.encrypt(b"plain", [pyrage.x25519.Identity.generate().to_public()])
 
-    with pytest.raises(DecryptionFailed) as caught:
-        unpacked("age", body)
+    with pytest.raises(DecryptionFailed) as raised:
+        decode("age", body)
 
-    assert caught.value.context["identities_of"] == "alice"
-    assert "unknown recipients" in str(caught.value)
+    assert raised.value.context["identities_of"] == "alice"
+    assert "unknown recipients" in str(raised.value)
 
 
-def test_every_damaged_bit_is_found() -> None:
+def test_detects_bit_flips_throughout_an_age_file() -> None:
     body = pyrage.encrypt(bytes(70_000), [ALICE.to_public()])
-    places = [*range(0, 400, 3), *range(400, len(body), 997), len(body) - 1]
+    offsets = [*range(0, 400, 3), *range(400, len(body), 997), len(body) - 1]
 
-    for place in places:
-        spoiled = bytearray(body)
-        spoiled[place] ^= 0x10
+    for offset in offsets:
+        corrupted = bytearray(body)
+        corrupted[offset] ^= 0x10
         with pytest.raises((SnapshotDamaged, DecryptionFailed, UnsupportedFormat)):
-            unpacked("age", bytes(spoiled))
+            decode("age", bytes(corrupted))
 
 
-@pytest.mark.parametrize("more_bytes", [0, 1], ids=["last chunk full", "last chunk of one byte"])
-def test_large_file_is_opened_and_refused_as_a_small_one_is(more_bytes: int) -> None:
-    """A changed stanza of another recipient shows in the header's MAC alone."""
-    plain, bob = BLOCK + bytes(more_bytes), pyrage.x25519.Identity.generate().to_public()
-    body = pyrage.encrypt(plain, [bob, ALICE.to_public()])
-    places = (10, 40, body.index(b"\n--- ") + 9, body.index(b"\n--- ") + 50, 500_000, len(body) - 1)
-    changed = [body[:at] + (b"B" if body[at] == ord("A") else b"A") + body[at + 1 :] for at in places]
+@pytest.mark.parametrize("extra_bytes", [0, 1], ids=["last chunk full", "last chunk of one byte"])
+def test_decrypts_and_authenticates_a_large_age_file(extra_bytes: int) -> None:
+    """Only the header MAC reveals a change to another recipient's stanza."""
+    plaintext = BLOCK + bytes(extra_bytes)
+    bob = pyrage.x25519.Identity.generate().to_public()
+    body = pyrage.encrypt(plaintext, [bob, ALICE.to_public()])
+    offsets = (10, 40, body.index(b"\n--- ") + 9, body.index(b"\n--- ") + 50, 500_000, len(body) - 1)
+    changed = [body[:offset] + (b"B" if body[offset] == ord("A") else b"A") + body[offset + 1 :] for offset in offsets]
 
-    assert unpacked("age", body) == unpacked("age", _armored(body)) == plain
-    for spoiled in (*changed, body[:-1], body[:-17], body + b"x"):
+    assert decode("age", body) == decode("age", armor(body)) == plaintext
+    for corrupted in (*changed, body[:-1], body[:-17], body + b"x"):
         with pytest.raises((SnapshotDamaged, UnsupportedFormat)):
-            unpacked("age", spoiled)
+            decode("age", corrupted)
     with pytest.raises(DecryptionFailed):
-        unpacked("age", pyrage.encrypt(plain, [bob]))
+        decode("age", pyrage.encrypt(plaintext, [bob]))

@@ -17,11 +17,11 @@ CHUNK_BYTES = 64 << 10
 LARGE = bytes(17 * CHUNK_BYTES)
 
 
-def derive(secret, salt, info):
+def derive(secret: bytes, salt: bytes, info: bytes) -> bytes:
     return hmac.digest(hmac.digest(salt, secret, "sha256"), info + b"\1", "sha256")
 
 
-def build_file(chunks, extra_stanza=b""):
+def build_file(chunks: list[bytes], extra_stanza: bytes = b"") -> tuple[bytes, bytes]:
     """Return an age file whose MAC and tags are correct, and its file key."""
     template = pyrage.encrypt(b"", [KEY.to_public()])
     key = file_key.unwrap(template, IDENTITIES, subject="template")
@@ -36,15 +36,15 @@ def build_file(chunks, extra_stanza=b""):
     return header + b" " + mac + b"\n" + nonce + payload, key
 
 
-def split(plaintext):
+def split(plaintext: bytes) -> list[bytes]:
     return [plaintext[start : start + CHUNK_BYTES] for start in range(0, len(plaintext), CHUNK_BYTES)]
 
 
-def decrypt_as_job(body, key):
+def decrypt_as_job(body: bytes, key: bytes) -> bytes:
     return b"".join(file_key.decrypt(iter([body]), key, subject="snapshot"))
 
 
-def decode(body):
+def decode(body: bytes) -> bytearray:
     plaintext = bytearray()
     stages = (StageFacts(name="age"),)
     EnvelopeDecoder(IDENTITIES).decode(iter([body]), plaintext.extend, stages=stages, subject="", limit_bytes=1 << 30)
@@ -52,7 +52,7 @@ def decode(body):
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, len(LARGE)])
-def test_job_decrypts_files_written_by_pyrage(size_bytes):
+def test_job_decrypts_files_written_by_pyrage(size_bytes: int) -> None:
     body = pyrage.encrypt(bytes(size_bytes), [pyrage.x25519.Identity.generate().to_public(), KEY.to_public()])
 
     key = file_key.unwrap(body, IDENTITIES, subject="snapshot")
@@ -60,7 +60,7 @@ def test_job_decrypts_files_written_by_pyrage(size_bytes):
     assert decrypt_as_job(body, key) == bytes(size_bytes)
 
 
-def test_stanza_of_an_unknown_type_is_ignored():
+def test_stanza_of_an_unknown_type_is_ignored() -> None:
     body, key = build_file(split(LARGE), b"-> other argument\nAA\n")
 
     assert decrypt_as_job(body, key) == decode(body) == LARGE
@@ -77,7 +77,7 @@ def test_stanza_of_an_unknown_type_is_ignored():
         pytest.param(b"text\n", id="not a stanza"),
     ],
 )
-def test_malformed_header_of_a_large_file_is_rejected(stanza):
+def test_malformed_header_of_a_large_file_is_rejected(stanza: bytes) -> None:
     body, key = build_file(split(LARGE), stanza)
 
     with pytest.raises(SnapshotDamaged):
@@ -96,14 +96,14 @@ def test_malformed_header_of_a_large_file_is_rejected(stanza):
         pytest.param(b"-> scrypt AAAAAAAAAAAAAAAAAAAAAA 10\nAA\n", id="passphrase with another recipient"),
     ],
 )
-def test_job_rejects_an_invalid_stanza_of_a_known_type(stanza):
+def test_job_rejects_an_invalid_stanza_of_a_known_type(stanza: bytes) -> None:
     body, key = build_file([b"data"], stanza)
 
     with pytest.raises(SnapshotDamaged, match="invalid header"):
         decrypt_as_job(body, key)
 
 
-def test_empty_last_chunk_is_rejected():
+def test_empty_last_chunk_is_rejected() -> None:
     body, key = build_file([*split(LARGE), b""])
 
     with pytest.raises(SnapshotDamaged):
@@ -112,7 +112,7 @@ def test_empty_last_chunk_is_rejected():
         decrypt_as_job(body, key)
 
 
-def test_job_rejects_a_modified_header():
+def test_job_rejects_a_modified_header() -> None:
     body, key = build_file([b"data"], b"-> other\nAA\n")
 
     with pytest.raises(SnapshotDamaged, match="MAC"):

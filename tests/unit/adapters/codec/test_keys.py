@@ -1,4 +1,4 @@
-"""Recipients and identities as people keep them, their public halves, and errors that never quote a secret."""
+"""Tests for parsing age recipients and identities. Errors must never reveal a secret."""
 
 from __future__ import annotations
 
@@ -29,14 +29,15 @@ ED25519 = ed25519.Ed25519PrivateKey.generate()
 RSA = rsa.generate_private_key(65537, 2048)
 
 
-def everything_said(error: EtcdDrError) -> str:
-    """All that a user could get to see: message, next step, context and the whole chain."""
+def visible_text(error: EtcdDrError) -> str:
+    """Return all text that a user might see: the message, hint, context and traceback."""
     chain = "".join(traceback.format_exception(error))
     return f"{error} {error.next_step} {dict(error.context)} {chain}"
 
 
-ALICE, BOB = (pyrage.x25519.Identity.generate() for _ in range(2))
-PUBLIC = [str(ALICE.to_public()), str(BOB.to_public())]
+ALICE = pyrage.x25519.Identity.generate()
+BOB = pyrage.x25519.Identity.generate()
+PUBLIC_KEYS = [str(ALICE.to_public()), str(BOB.to_public())]
 
 
 @pytest.fixture
@@ -44,123 +45,146 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "keys.txt"
 
 
-def told(file: Path) -> AvailableKeys:
+def available_keys(file: Path) -> AvailableKeys:
     return known_keys(EncryptionSection(identity_files=(file,)))
 
 
-def public_of(key: ed25519.Ed25519PrivateKey | rsa.RSAPrivateKey) -> str:
+def ssh_public_key(key: ed25519.Ed25519PrivateKey | rsa.RSAPrivateKey) -> str:
     return key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
 
 
-def test_each_recipient_counts_once_and_keeps_its_place() -> None:
-    assert [each.text for each in parse_recipients([PUBLIC[0], f"  {PUBLIC[1]} ", PUBLIC[0]])] == PUBLIC
+def test_removes_duplicate_recipients_and_preserves_the_order() -> None:
+    recipients = parse_recipients([PUBLIC_KEYS[0], f"  {PUBLIC_KEYS[1]} ", PUBLIC_KEYS[0]])
+
+    assert [recipient.text for recipient in recipients] == PUBLIC_KEYS
 
 
 @pytest.mark.parametrize(
-    ("key", "form"),
+    ("key", "key_format"),
     [(ED25519, PrivateFormat.OpenSSH), (RSA, PrivateFormat.OpenSSH), (RSA, PrivateFormat.TraditionalOpenSSL)],
 )
-def test_ssh_key_serves_on_both_sides_and_is_named_without_its_comment(
-    file: Path, key: Any, form: PrivateFormat
+def test_ssh_key_encrypts_and_decrypts_and_its_comment_is_dropped(
+    file: Path, key: Any, key_format: PrivateFormat
 ) -> None:
-    file.write_bytes(key.private_bytes(Encoding.PEM, form, NoEncryption()))
+    file.write_bytes(key.private_bytes(Encoding.PEM, key_format, NoEncryption()))
 
-    [recipient], [identity] = parse_recipients([f"{public_of(key)} admin@example"]), read_identity_files([file])
+    [recipient] = parse_recipients([f"{ssh_public_key(key)} admin@example"])
+    [identity] = read_identity_files([file])
 
     assert pyrage.decrypt(pyrage.encrypt(b"plain", [recipient.handle]), [identity.handle]) == b"plain"
-    assert {recipient.text} == {public_of(key)} == told(file).recipients
+    assert {recipient.text} == {ssh_public_key(key)} == available_keys(file).recipients
     assert identity.recipient == f"the SSH key {file}"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
-def test_files_hold_several_keys_with_comments_also_from_windows(file: Path, encoding: str) -> None:
-    """PowerShell and Notepad add marks and line ends, and double the bytes. A wrong comment counts for nothing."""
-    mark, recipients = "\ufeff" if encoding == "utf-16-be" else "", file.with_name("recipients.txt")
-    for path, (first, second) in ((file, (ALICE, BOB)), (recipients, PUBLIC)):
-        path.write_bytes(f"{mark}# public key: age1wrong\r\n{first}\r\n\n  \n# next\n{second}\n".encode(encoding))
+def test_reads_key_files_with_comments_and_windows_encodings(file: Path, encoding: str) -> None:
+    """PowerShell and Notepad write byte order marks, CRLF and UTF-16. An incorrect comment is ignored."""
+    bom = "\ufeff" if encoding == "utf-16-be" else ""
+    template = bom + "# public key: age1wrong\r\n{}\r\n\n  \n# next\n{}\n"
+    file.write_bytes(template.format(ALICE, BOB).encode(encoding))
+    recipients_file = file.with_name("recipients.txt")
+    recipients_file.write_bytes(template.format(*PUBLIC_KEYS).encode(encoding))
 
-    assert [repr(each) for each in read_identity_files([file])] == [
-        f"AgeIdentity(recipient='{each}')" for each in PUBLIC
-    ]
-    assert [each.text for each in read_recipients_files([recipients])] == PUBLIC
-    assert encoding != "utf-8" or (told(file).recipients, told(file).opaque_identities) == (set(PUBLIC), ())
+    identities = read_identity_files([file])
+    recipients = read_recipients_files([recipients_file])
+
+    assert [repr(identity) for identity in identities] == [f"AgeIdentity(recipient='{key}')" for key in PUBLIC_KEYS]
+    assert [recipient.text for recipient in recipients] == PUBLIC_KEYS
+    if encoding == "utf-8":
+        assert available_keys(file).recipients == set(PUBLIC_KEYS)
+        assert available_keys(file).opaque_identities == ()
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        *("", "age1", "age1" + "q" * 58, "age1yubikey1qwt50d05nh5vutpdzmlg5wn80xq5negm4uj9ghv0snvdd3yysf5yw3rhl3q"),
-        *(
-            "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIPu",
-            "ssh-rsa AAAA",
-            "ecdsa-sha2-nistp256 AAAAE2VjZHNhLXNoYTItbmlzdHAyNTY=",
-        ),
-        *("hunter2", "age1\0", "äöü", pytest.param(str(BOB), id="the secret half")),
+        "",
+        "age1",
+        "age1" + "q" * 58,
+        "age1yubikey1qwt50d05nh5vutpdzmlg5wn80xq5negm4uj9ghv0snvdd3yysf5yw3rhl3q",
+        "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIPu",
+        "ssh-rsa AAAA",
+        "ecdsa-sha2-nistp256 AAAAE2VjZHNhLXNoYTItbmlzdHAyNTY=",
+        "hunter2",
+        "age1\0",
+        "äöü",
+        pytest.param(str(BOB), id="private key"),
     ],
 )
-def test_what_is_no_recipient_is_refused_by_its_place_and_not_repeated(text: str) -> None:
-    with pytest.raises(RecipientInvalid) as caught:
-        parse_recipients([PUBLIC[0], text])
+def test_reports_the_position_of_an_invalid_recipient_without_quoting_it(text: str) -> None:
+    with pytest.raises(RecipientInvalid) as raised:
+        parse_recipients([PUBLIC_KEYS[0], text])
 
-    assert caught.value.subject == "encryption.recipients, entry 2"
-    assert len(text) < 5 or text[-20:] not in everything_said(caught.value)
+    assert raised.value.subject == "encryption.recipients, entry 2"
+    assert len(text) < 5 or text[-20:] not in visible_text(raised.value)
 
 
-def in_pem(kind: str, text: str) -> str:
+def pem_private_key(kind: str, text: str) -> str:
     return f"-----BEGIN {kind} PRIVATE KEY-----\n{text}\n-----END {kind} PRIVATE KEY-----\n"
 
 
-LOCKED = RSA.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, BestAvailableEncryption(b"hunter2")).decode()
-# The file, the place in it that the error names, and words of the error.
-NO_IDENTITIES = [
+ENCRYPTED_RSA_KEY = RSA.private_bytes(
+    Encoding.PEM, PrivateFormat.TraditionalOpenSSL, BestAvailableEncryption(b"hunter2")
+).decode()
+INVALID_IDENTITY_FILES = [
     pytest.param("", "", "", id="empty"),
-    pytest.param("# only a comment\n", "", "", id="a comment"),
+    pytest.param("# only a comment\n", "", "", id="only a comment"),
     pytest.param(
         "# fine\nAGE-SECRET-KEY-1SHORT-s3cr3t\n",
         ", line 2",
         "Do not modify or overwrite this file",
-        id="too short, and maybe the only key",
+        id="truncated age key",
     ),
-    pytest.param("correct horse battery staple s3cr3t\n", ", line 1", "", id="words"),
-    pytest.param("AGE-PLUGIN-YUBIKEY-1QYPS3CR3T s3cr3t\n", ", line 1", "", id="of a plug-in"),
-    pytest.param(in_pem("OPENSSH", "s3cr3t"), "", "", id="of SSH"),
-    pytest.param(in_pem("OPENSSH", "b3BlbnNzaC1rZXktdjEA"), "", "", id="of SSH, cut off"),
-    pytest.param(in_pem("RSA", "Proc-Type: 4,ENCRYPTED\n\nAAAA"), "", "", id="of RSA, cut off"),
-    pytest.param(LOCKED, "", "without a passphrase", id="of SSH with a passphrase"),
+    pytest.param("correct horse battery staple s3cr3t\n", ", line 1", "", id="plain text"),
+    pytest.param("AGE-PLUGIN-YUBIKEY-1QYPS3CR3T s3cr3t\n", ", line 1", "", id="invalid plugin key"),
+    pytest.param(pem_private_key("OPENSSH", "s3cr3t"), "", "", id="invalid SSH key"),
+    pytest.param(pem_private_key("OPENSSH", "b3BlbnNzaC1rZXktdjEA"), "", "", id="truncated SSH key"),
+    pytest.param(pem_private_key("RSA", "Proc-Type: 4,ENCRYPTED\n\nAAAA"), "", "", id="truncated RSA key"),
+    pytest.param(ENCRYPTED_RSA_KEY, "", "without a passphrase", id="SSH key with a passphrase"),
     pytest.param("age-encryption.org/v1\n-> scrypt s3cr3t 18\n", "", "", id="encrypted"),
     pytest.param("s3cr3t" + "x" * (1 << 20), "", "", id="huge"),
     pytest.param("\0s3cr3t\xff", ", line 1", "", id="binary"),
 ]
 
 
-@pytest.mark.parametrize(("body", "place", "words"), NO_IDENTITIES)
-def test_what_is_no_identity_file_is_named_without_its_content(file: Path, body: str, place: str, words: str) -> None:
-    """Among the keys at hand it is untold: it may be the very key that is looked for."""
+@pytest.mark.parametrize(("body", "location", "expected_text"), INVALID_IDENTITY_FILES)
+def test_reports_an_invalid_identity_file_without_quoting_it(
+    file: Path, body: str, location: str, expected_text: str
+) -> None:
+    """The file still counts as an opaque identity, because it may contain the required key."""
     file.write_text(body)
 
-    with pytest.raises(RecipientInvalid) as caught:
+    with pytest.raises(RecipientInvalid) as raised:
         read_identity_files([file])
 
-    said = everything_said(caught.value)
-    assert (caught.value.subject, words in said, "s3cr3t" in said) == (f"{file}{place}", True, False)
-    assert (told(file).recipients, told(file).opaque_identities) == (frozenset(), (str(file),))
+    assert raised.value.subject == f"{file}{location}"
+    assert expected_text in visible_text(raised.value)
+    assert "s3cr3t" not in visible_text(raised.value)
+    assert available_keys(file).recipients == frozenset()
+    assert available_keys(file).opaque_identities == (str(file),)
 
 
-def test_missing_file_is_no_empty_set_of_keys_and_an_empty_one_encrypts_to_nobody(file: Path) -> None:
-    """But a list of snapshots must not end because of a stick that is not plugged in."""
+def test_reading_a_missing_key_file_fails(file: Path) -> None:
     for read in (read_identity_files, read_recipients_files):
-        with pytest.raises(FileUnreadable) as caught:
+        with pytest.raises(FileUnreadable) as raised:
             read([file])
-        assert caught.value.subject == str(file)
-    assert told(file) == NO_KEYS
+        assert raised.value.subject == str(file)
 
-    file.write_text("# nobody yet\n")
+
+def test_known_keys_ignores_a_missing_file(file: Path) -> None:
+    """Listing snapshots must work while the USB drive with the key is unplugged."""
+    assert available_keys(file) == NO_KEYS
+
+
+def test_rejects_a_recipients_file_without_recipients(file: Path) -> None:
+    file.write_text("# no recipients yet\n")
+
     with pytest.raises(RecipientInvalid):
         read_recipients_files([file])
 
 
-def test_identity_of_a_plugin_is_told_by_its_public_side(tmp_path: Path) -> None:
-    """Their programs write it above the line, each in its own way; the secret line is never shown."""
+def test_plugin_identity_is_identified_by_its_recipient_comment(tmp_path: Path) -> None:
+    """Plugins write the recipient in a comment above the secret key, in various formats."""
     key = install(tmp_path, "software")
     post_quantum = bech32("age-secret-key-pq-", bytes(32)).upper()
     (tmp_path / "key").write_text(f"#    Recipient: {key.recipient}\n{key.identity}\n\n{post_quantum}\n")
@@ -172,20 +196,20 @@ def test_identity_of_a_plugin_is_told_by_its_public_side(tmp_path: Path) -> None
     assert key.identity not in repr(first)
 
 
-def test_ssh_key_with_a_passphrase_tells_its_public_half(file: Path) -> None:
-    """OpenSSH writes that in clear, between the parameters of the passphrase and what is hidden by it."""
+def test_reads_the_public_key_of_an_encrypted_ssh_key(file: Path) -> None:
+    """OpenSSH stores the public key unencrypted, between the KDF parameters and the private key."""
 
     def fields(*bodies: bytes) -> bytes:
         return b"".join(len(body).to_bytes(4) + body for body in bodies)
 
-    head = b"openssh-key-v1\0" + fields(b"aes256-ctr", b"bcrypt", b"salt and rounds") + (1).to_bytes(4)
-    body = head + fields(base64.b64decode(public_of(ED25519).split()[1]), b"\xff" * 64)
-    file.write_text(in_pem("OPENSSH", base64.encodebytes(body).decode().strip()))
+    header = b"openssh-key-v1\0" + fields(b"aes256-ctr", b"bcrypt", b"salt and rounds") + (1).to_bytes(4)
+    body = header + fields(base64.b64decode(ssh_public_key(ED25519).split()[1]), b"\xff" * 64)
+    file.write_text(pem_private_key("OPENSSH", base64.encodebytes(body).decode().strip()))
 
-    assert told(file).recipients == {public_of(ED25519)}
+    assert available_keys(file).recipients == {ssh_public_key(ED25519)}
 
 
-def test_configured_recipients_are_told_as_a_snapshot_names_them_unless_a_secret_is_among_them(file: Path) -> None:
+def test_known_keys_normalizes_recipients_unless_they_include_a_secret(file: Path) -> None:
     file.write_text("# the team\nage1bob\n")
     section = EncryptionSection(recipients=("ssh-ed25519 AAAA ada@bastion", "AGE1CAROL"), recipients_files=(file,))
 
