@@ -1,8 +1,7 @@
-"""What is read before a member is asked: its URL, TLS files and password. Each defect is named with its file."""
+"""Tests for reading the endpoint URLs, TLS files and password of an etcd connection."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -25,26 +24,9 @@ from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint_commands
 from fakes.etcd_section import authority_in, etcd_section
 
-URLS = {
-    "https://10.0.0.1:2379": ("10.0.0.1:2379", True),
-    "http://127.0.0.1:2379": ("127.0.0.1:2379", False),
-    "https://etcd-0.etcd.svc:2379/": ("etcd-0.etcd.svc:2379", True),
-    "https://[2001:db8::7]:2379": ("[2001:db8::7]:2379", True),
-}
-NO_URLS = [
-    *("", "10.0.0.1:2379", "etcd-0", "unix:///run/etcd.sock", "https://10.0.0.1:2379/metrics"),
-    *("https://10.0.0.1", "https://:2379", "https://10.0.0.1:99999", "https://10.0.0.1:port", "https://[::1:2379"),
-]
 
-
-def complaint(read: Callable[..., object], *given: object) -> ConfigError:
-    with pytest.raises(ConfigError) as caught:
-        read(*given)
-    return caught.value
-
-
-def material(files: TlsFiles | None = None, **more: object) -> TlsMaterial:
-    return read_tls_material(etcd_section(["https://10.0.0.1:2379"], files, **more))
+def read_material(files: TlsFiles | None = None, **settings: object) -> TlsMaterial:
+    return read_tls_material(etcd_section(["https://10.0.0.1:2379"], files, **settings))
 
 
 @pytest.fixture
@@ -52,133 +34,210 @@ def files(tmp_path: Path) -> TlsFiles:
     return authority_in(tmp_path / "pki").issue("client", serves=False)
 
 
-@pytest.mark.parametrize("url", URLS)
-def test_client_urls_are_taken_apart(url: str) -> None:
+@pytest.mark.parametrize(
+    ("url", "address", "uses_tls"),
+    [
+        ("https://10.0.0.1:2379", "10.0.0.1:2379", True),
+        ("http://127.0.0.1:2379", "127.0.0.1:2379", False),
+        ("https://etcd-0.etcd.svc:2379/", "etcd-0.etcd.svc:2379", True),
+        ("https://[2001:db8::7]:2379", "[2001:db8::7]:2379", True),
+    ],
+)
+def test_parses_a_client_url(url: str, address: str, uses_tls: bool) -> None:
     endpoint = parse_endpoint(url)
 
-    assert (endpoint.url, endpoint.address, endpoint.uses_tls) == (url, *URLS[url])
-
-
-@pytest.mark.parametrize("url", NO_URLS)
-def test_anything_else_is_refused_with_the_form_to_write(url: str) -> None:
-    error = complaint(parse_endpoint, url)
-
-    assert error.subject == url
-    assert "https://host:port" in error.next_step
-
-
-def test_ipv6_address_is_named_with_its_brackets_and_a_password_not_at_all() -> None:
-    with_password = complaint(parse_endpoint, "https://root:hunter2@10.0.0.1:2379")
-
-    assert "https://[fd00::5]:2379" in complaint(parse_endpoint, "https://fd00::5:2379").next_step
-    assert "hunter2" not in f"{with_password} {with_password.next_step} {with_password.context}"
-
-
-def test_files_are_read_even_where_expired_and_the_key_stays_out_of_logs(tmp_path: Path) -> None:
-    """The member's clock decides; the date is kept so that its refusal can be explained."""
-    ended = datetime(2020, 2, 1, tzinfo=UTC)
-    old = authority_in(tmp_path).issue("old", valid_from=ended.replace(month=1), valid_until=ended)
-
-    read = material(old)
-
-    assert read.ca_pem == old.ca.read_bytes()
-    assert "CN=old" in read.identity.certificate.subject.rfc4514_string()
-    assert read.identity.certificate.not_valid_after_utc == ended
-    assert "PRIVATE KEY" not in repr(read)
-
-
-def test_without_files_this_machines_authorities_are_trusted(files: TlsFiles, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As etcdctl does it, and not the list that gRPC brings along; SSL_CERT_FILE counts for both."""
-    assert (material().ca_file, material().identity) == (None, None)
-
-    monkeypatch.setenv("SSL_CERT_FILE", str(files.ca))
-
-    assert material().ca_pem == files.ca.read_bytes()
-
-
-def as_utf16(path: Path) -> None:
-    path.write_bytes(path.read_text().encode("utf-16"))
-
-
-def with_passphrase(path: Path) -> None:
-    key = pem.load_pem_private_key(path.read_bytes(), password=None)
-    path.write_bytes(key.private_bytes(pem.Encoding.PEM, pem.PrivateFormat.PKCS8, pem.BestAvailableEncryption(b"x")))
+    assert endpoint.url == url
+    assert endpoint.address == address
+    assert endpoint.uses_tls is uses_tls
 
 
 @pytest.mark.parametrize(
-    ("which", "spoil", "message", "step"),
+    "url",
     [
-        *[pytest.param(name, Path.unlink, "", "", id=f"no {name}") for name in ("ca", "certificate", "key")],
-        *[
-            pytest.param(name, lambda path: path.write_text("x\n"), "", "", id=f"{name} is no PEM")
-            for name in ("ca", "certificate", "key")
-        ],
-        pytest.param(
-            "key",
-            lambda path: authority_in(path.parent / "x").issue("x").key.replace(path),
-            "",
-            "openssl",
-            id="another's key",
-        ),
-        pytest.param("key", with_passphrase, "passphrase", "", id="no operator can be asked for a passphrase"),
-        pytest.param("certificate", as_utf16, "UTF-16", "iconv", id="OpenSSL reads it itself"),
+        "",
+        "10.0.0.1:2379",
+        "etcd-0",
+        "unix:///run/etcd.sock",
+        "https://10.0.0.1:2379/metrics",
+        "https://10.0.0.1",
+        "https://:2379",
+        "https://10.0.0.1:99999",
+        "https://10.0.0.1:port",
+        "https://[::1:2379",
     ],
 )
-def test_spoilt_file_is_named(files: TlsFiles, which: str, spoil: Callable[..., None], message: str, step: str) -> None:
-    spoil(getattr(files, which))
+def test_rejects_an_invalid_url_and_shows_the_expected_format(url: str) -> None:
+    with pytest.raises(ConfigError) as raised:
+        parse_endpoint(url)
 
-    error = complaint(material, files)
-
-    assert error.subject == str(getattr(files, which))
-    assert message in error.message
-    assert step in error.next_step
+    assert raised.value.subject == url
+    assert "https://host:port" in raised.value.next_step
 
 
-def test_swapped_certificate_and_key_are_told(files: TlsFiles) -> None:
-    assert "private key" in complaint(material, replace(files, certificate=files.key, key=files.certificate)).message
+def test_suggests_brackets_for_an_ipv6_address() -> None:
+    with pytest.raises(ConfigError) as raised:
+        parse_endpoint("https://fd00::5:2379")
+
+    assert "https://[fd00::5]:2379" in raised.value.next_step
 
 
-def test_ca_from_windows_is_read(files: TlsFiles) -> None:
-    plain = files.ca.read_bytes()
-    as_utf16(files.ca)
+def test_rejects_a_url_with_a_password_without_revealing_it() -> None:
+    with pytest.raises(ConfigError) as raised:
+        parse_endpoint("https://root:hunter2@10.0.0.1:2379")
 
-    assert material(cacert=files.ca).ca_pem == plain
-
-
-def test_password_ends_before_the_line_does_and_is_not_empty(tmp_path: Path) -> None:
-    file = tmp_path / "password"
-
-    for content in (b"sesame", b"sesame\n", b"sesame\n\n", b"sesame\r\n", "sesame\r\n".encode("utf-16")):
-        file.write_bytes(content)
-        assert read_password(file) == "sesame"
-    for content in (b"", b"\n", b"\xff\xfe"):
-        file.write_bytes(content)
-        complaint(read_password, file)
+    assert "hunter2" not in f"{raised.value} {raised.value.next_step} {raised.value.context}"
 
 
-def login(tmp_path: Path, password: str) -> ConfiguredLogin:
+def test_reads_an_expired_certificate_and_omits_the_key_from_repr(tmp_path: Path) -> None:
+    """The member checks validity by its own clock. The expiry date is kept to explain a rejection."""
+    expiry = datetime(2020, 2, 1, tzinfo=UTC)
+    expired_files = authority_in(tmp_path).issue("old", valid_from=expiry.replace(month=1), valid_until=expiry)
+
+    material = read_material(expired_files)
+
+    assert material.ca_pem == expired_files.ca.read_bytes()
+    assert "CN=old" in material.identity.certificate.subject.rfc4514_string()
+    assert material.identity.certificate.not_valid_after_utc == expiry
+    assert "PRIVATE KEY" not in repr(material)
+
+
+def test_uses_the_system_trust_store_by_default(files: TlsFiles, monkeypatch: pytest.MonkeyPatch) -> None:
+    """etcdctl does the same, and also honors SSL_CERT_FILE. gRPC would use its bundled CAs."""
+    assert read_material().ca_file is None
+    assert read_material().identity is None
+
+    monkeypatch.setenv("SSL_CERT_FILE", str(files.ca))
+
+    assert read_material().ca_pem == files.ca.read_bytes()
+
+
+def convert_to_utf16(path: Path) -> None:
+    path.write_bytes(path.read_text().encode("utf-16"))
+
+
+@pytest.mark.parametrize("setting", ["cacert", "cert", "key"])
+def test_reports_a_missing_tls_file(files: TlsFiles, tmp_path: Path, setting: str) -> None:
+    path = tmp_path / "missing.pem"
+
+    with pytest.raises(ConfigError) as raised:
+        read_material(files, **{setting: path})
+
+    assert raised.value.subject == str(path)
+
+
+@pytest.mark.parametrize("setting", ["cacert", "cert", "key"])
+def test_reports_a_tls_file_that_is_not_pem(files: TlsFiles, tmp_path: Path, setting: str) -> None:
+    path = tmp_path / "invalid.pem"
+    path.write_text("x\n")
+
+    with pytest.raises(ConfigError) as raised:
+        read_material(files, **{setting: path})
+
+    assert raised.value.subject == str(path)
+
+
+def test_rejects_a_key_that_does_not_match_the_certificate(files: TlsFiles, tmp_path: Path) -> None:
+    other_files = authority_in(tmp_path / "other").issue("other")
+    files.key.write_bytes(other_files.key.read_bytes())
+
+    with pytest.raises(ConfigError) as raised:
+        read_material(files)
+
+    assert raised.value.subject == str(files.key)
+    assert "openssl" in raised.value.next_step
+
+
+def test_rejects_a_key_with_a_passphrase(files: TlsFiles) -> None:
+    """The operator runs unattended and cannot prompt for a passphrase."""
+    key = pem.load_pem_private_key(files.key.read_bytes(), password=None)
+    files.key.write_bytes(
+        key.private_bytes(pem.Encoding.PEM, pem.PrivateFormat.PKCS8, pem.BestAvailableEncryption(b"x"))
+    )
+
+    with pytest.raises(ConfigError) as raised:
+        read_material(files)
+
+    assert raised.value.subject == str(files.key)
+    assert "passphrase" in raised.value.message
+
+
+def test_rejects_a_utf16_client_certificate(files: TlsFiles) -> None:
+    """OpenSSL reads this file directly, so it cannot be converted in memory."""
+    convert_to_utf16(files.certificate)
+
+    with pytest.raises(ConfigError) as raised:
+        read_material(files)
+
+    assert raised.value.subject == str(files.certificate)
+    assert "UTF-16" in raised.value.message
+    assert "iconv" in raised.value.next_step
+
+
+def test_detects_that_certificate_and_key_are_swapped(files: TlsFiles) -> None:
+    with pytest.raises(ConfigError) as raised:
+        read_material(replace(files, certificate=files.key, key=files.certificate))
+
+    assert "private key" in raised.value.message
+
+
+def test_reads_a_utf16_ca_file(files: TlsFiles) -> None:
+    original_pem = files.ca.read_bytes()
+    convert_to_utf16(files.ca)
+
+    assert read_material(cacert=files.ca).ca_pem == original_pem
+
+
+@pytest.mark.parametrize(
+    "content", [b"sesame", b"sesame\n", b"sesame\n\n", b"sesame\r\n", "sesame\r\n".encode("utf-16")]
+)
+def test_strips_line_endings_from_a_password(tmp_path: Path, content: bytes) -> None:
+    (tmp_path / "password").write_bytes(content)
+
+    assert read_password(tmp_path / "password") == "sesame"
+
+
+@pytest.mark.parametrize("content", [b"", b"\n", b"\xff\xfe"])
+def test_rejects_an_empty_password(tmp_path: Path, content: bytes) -> None:
+    (tmp_path / "password").write_bytes(content)
+
+    with pytest.raises(ConfigError):
+        read_password(tmp_path / "password")
+
+
+def make_login(tmp_path: Path, password: str) -> ConfiguredLogin:
     (tmp_path / "password").write_text(f"{password}\n")
     return ConfiguredLogin(etcd_section(["https://m1:2379"], username="root", password_file=tmp_path / "password"))
 
 
-def test_new_hash_is_one_of_etcds_and_opens_with_its_password_alone(tmp_path: Path) -> None:
-    password = "pässword" + "long" * 30  # more than bcrypt takes
+def test_hash_uses_the_etcd_format_and_matches_only_its_password(tmp_path: Path) -> None:
+    password = "pässword" + "long" * 30  # exceeds the length limit of bcrypt
 
-    hashed = login(tmp_path, password).hash_password()
+    hashed = make_login(tmp_path, password).hash_password()
 
-    assert (len(hashed), hashed[:7]) == (BCRYPT_HASH_BYTES, b"$2a$10$")
-    assert login(tmp_path, password).matches_hash(hashed)
-    assert not login(tmp_path, "another").matches_hash(hashed)
-
-
-def test_what_is_no_hash_or_would_take_days_fits_nothing(tmp_path: Path) -> None:
-    assert not any(
-        map(login(tmp_path, "x").matches_hash, (b"", b"no hash", b"$2a$31$" + b"." * 53, b"$2a$10$" + b"!" * 53))
-    )
+    assert len(hashed) == BCRYPT_HASH_BYTES
+    assert hashed.startswith(b"$2a$10$")
+    assert make_login(tmp_path, password).matches_hash(hashed)
+    assert not make_login(tmp_path, "another").matches_hash(hashed)
 
 
-def test_user_without_a_password_file_is_named() -> None:
-    assert "root" in str(complaint(ConfiguredLogin(etcd_section(["https://m1:2379"], username="root")).hash_password))
+@pytest.mark.parametrize(
+    "password_hash",
+    [
+        pytest.param(b"", id="empty"),
+        pytest.param(b"no hash", id="not bcrypt"),
+        pytest.param(b"$2a$31$" + b"." * 53, id="cost factor that would take days"),
+        pytest.param(b"$2a$10$" + b"!" * 53, id="invalid characters"),
+    ],
+)
+def test_password_does_not_match_an_unusable_hash(tmp_path: Path, password_hash: bytes) -> None:
+    assert not make_login(tmp_path, "x").matches_hash(password_hash)
+
+
+def test_reports_a_user_without_a_password_file() -> None:
+    login = ConfiguredLogin(etcd_section(["https://m1:2379"], username="root"))
+
+    with pytest.raises(ConfigError, match="root"):
+        login.hash_password()
 
 
 @pytest.mark.parametrize(

@@ -1,11 +1,11 @@
-"""The last minutes of a member and its feed, answer by answer: compactions in between, an early end, a large answer."""
+"""Tests a member's revision history and change feed with scripted watch responses."""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import grpc
 import pytest
@@ -16,10 +16,10 @@ from etcd_dr.adapters.etcd.history import MemberHistory
 from etcd_dr.adapters.etcd.proto import kv_pb2, rpc_pb2
 from etcd_dr.errors import EtcdError
 
-CONFIG = b"/registry/configmaps/shop/a"
+CONFIG_MAP_KEY = b"/registry/configmaps/shop/a"
 
 
-class TooLarge(grpc.RpcError):  # type: ignore[misc]  # gRPC has no types
+class MessageTooLarge(grpc.RpcError):  # type: ignore[misc]  # gRPC has no types
     def code(self) -> grpc.StatusCode:
         return grpc.StatusCode.RESOURCE_EXHAUSTED
 
@@ -27,48 +27,58 @@ class TooLarge(grpc.RpcError):  # type: ignore[misc]  # gRPC has no types
         return "Stream removed (CLIENT: Received message larger than max (7160059 vs. 3000000))"
 
 
-class Call:
-    """One watch. As with etcd's gRPC proxy, there are no answers once our side has said all."""
+class WatchCall:
+    """A watch stream. Like etcd's gRPC proxy, it responds only while the client keeps the request stream open."""
 
-    def __init__(self, answers: Sequence[Any], requests: Iterator[object] | None) -> None:
-        self._answers, self._ours = iter(answers), requests and threading.Thread(target=list, args=(requests,))
-        if self._ours:
-            self._ours.daemon = True
-            self._ours.start()
-            self._ours.join(0.02)
+    def __init__(self, responses: Sequence[Any], requests: Iterator[object] | None) -> None:
+        self._responses = iter(responses)
+        self._request_reader: threading.Thread | None = None
+        if requests:
+            self._request_reader = threading.Thread(target=list, args=(requests,), daemon=True)
+            self._request_reader.start()
+            self._request_reader.join(0.02)
 
     def __iter__(self) -> Iterator[bytes]:
         return self
 
     def __next__(self) -> bytes:
-        assert not self._ours or self._ours.is_alive()
-        if isinstance(said := next(self._answers), Exception):
-            raise said
-        return bytes(said.SerializeToString())
+        if self._request_reader:
+            assert self._request_reader.is_alive(), "the client closed the request stream too early"
+        response = next(self._responses)
+        if isinstance(response, Exception):
+            raise response
+        return bytes(response.SerializeToString())
 
     def cancel(self) -> None:
-        if self._ours:
-            self._ours.join(60)
-            assert not self._ours.is_alive()
+        if self._request_reader:
+            self._request_reader.join(60)
+            assert not self._request_reader.is_alive(), "the client did not close the request stream"
+
+
+class Watch(NamedTuple):
+    start_revision: int
+    fragment: bool
 
 
 class ScriptedConnection:
-    """Answers each watch with the next of its scripts, and notes where the watches begin and whether in parts."""
+    """Records each watch request and responds with the next script, which is a list of responses and errors."""
 
-    endpoint, is_closed = "https://m1:2379", False
+    endpoint = "https://m1:2379"
+    is_closed = False
 
     def __init__(self, *scripts: Sequence[Any]) -> None:
-        self.began: list[tuple[int, bool]] = []
+        self.watches: list[Watch] = []
         self.request: Callable[..., Any] = lambda *_: None
-        self.monotonic, self.metadata = lambda: 0.0, lambda _: ()
+        self.monotonic = lambda: 0.0
+        self.metadata = lambda _: ()
         self._scripts = iter(scripts)
 
-    def call(self, name: str, _: object) -> Callable[..., Call]:
-        def watch(asked: Any, **_: object) -> Call:
-            requests = asked if name == "OpenWatch" else None
-            order = (next(requests) if requests else asked).create_request
-            self.began.append((order.start_revision, order.fragment))
-            return Call(next(self._scripts), requests)
+    def call(self, name: str, _: object) -> Callable[..., WatchCall]:
+        def watch(request_or_stream: Any, **_: object) -> WatchCall:
+            requests = request_or_stream if name == "OpenWatch" else None
+            request = next(requests) if requests else request_or_stream
+            self.watches.append(Watch(request.create_request.start_revision, request.create_request.fragment))
+            return WatchCall(next(self._scripts), requests)
 
         return watch
 
@@ -76,99 +86,121 @@ class ScriptedConnection:
         return MemberHistory(cast("MemberConnection", self), deadline=1.0)
 
 
-def answer(revision: int, **more: Any) -> rpc_pb2.WatchResponse:
-    return rpc_pb2.WatchResponse(header=rpc_pb2.ResponseHeader(revision=revision), **more)
+def watch_response(revision: int, **fields: Any) -> rpc_pb2.WatchResponse:
+    return rpc_pb2.WatchResponse(header=rpc_pb2.ResponseHeader(revision=revision), **fields)
 
 
-def compacted(at: int, *, revision: int) -> list[rpc_pb2.WatchResponse]:
-    return [answer(revision, created=True), answer(revision, canceled=True, compact_revision=at)]
+def compacted_watch(compact_revision: int, *, revision: int) -> list[rpc_pb2.WatchResponse]:
+    return [
+        watch_response(revision, created=True),
+        watch_response(revision, canceled=True, compact_revision=compact_revision),
+    ]
 
 
-def put(revision: int, key: bytes = CONFIG) -> kv_pb2.Event:
+def put_event(revision: int, key: bytes = CONFIG_MAP_KEY) -> kv_pb2.Event:
     return kv_pb2.Event(kv=kv_pb2.KeyValue(key=key, mod_revision=revision, create_revision=revision, version=1))
 
 
-def watched(revision: int, *events: kv_pb2.Event, since: int = 0) -> list[rpc_pb2.WatchResponse]:
-    return [answer(since or revision, created=True), answer(revision, events=events)]
+def successful_watch(revision: int, *events: kv_pb2.Event, since: int = 0) -> list[rpc_pb2.WatchResponse]:
+    return [watch_response(since or revision, created=True), watch_response(revision, events=events)]
 
 
-def test_compactions_in_between_move_the_beginning() -> None:
-    """Each is noted: a state before it cannot be asked for any more. Parts would cost a member far more."""
-    member = ScriptedConnection(compacted(10, revision=20), compacted(15, revision=21), watched(22, put(16), put(22)))
+def test_history_restarts_the_watch_after_each_compaction() -> None:
+    """Compacted revisions are no longer readable. Fragments are not requested, because they are costly for etcd."""
+    member = ScriptedConnection(
+        compacted_watch(10, revision=20),
+        compacted_watch(15, revision=21),
+        successful_watch(22, put_event(16), put_event(22)),
+    )
 
     history = member.history()
 
-    assert member.began == []
-    assert (history.compact_revision, history.revision) == (15, 22)
+    assert member.watches == [], "the history must be loaded lazily"
+    assert history.compact_revision == 15
+    assert history.revision == 22
     assert [change.revision for change in history.changes()] == [22, 16]
-    assert member.began == [(1, False), (11, False), (16, False)]
+    assert member.watches == [Watch(1, fragment=False), Watch(11, fragment=False), Watch(16, fragment=False)]
 
 
 DENIED = "etcdserver: permission denied"
 
 
 @pytest.mark.parametrize(
-    ("scripts", "why", "watches"),
+    ("scripts", "message", "watch_count"),
     [
         pytest.param(
-            [compacted(at, revision=at + 5) for at in range(10, 20)], None, 5, id="it is compacted all the time"
+            [compacted_watch(revision, revision=revision + 5) for revision in range(10, 20)],
+            None,
+            5,
+            id="repeated compactions",
         ),
-        pytest.param([watched(5, put(3))], None, 1, id="half of the changes would be taken for all"),
+        pytest.param([successful_watch(5, put_event(3))], None, 1, id="stream closes before the current revision"),
         pytest.param(
-            [[answer(5, created=True, canceled=True, cancel_reason=DENIED)]],
+            [[watch_response(5, created=True, canceled=True, cancel_reason=DENIED)]],
             DENIED,
             1,
-            id="a user may read some keys only",
+            id="user cannot read all keys",
         ),
     ],
 )
-def test_watch_that_does_not_come_to_the_end_is_no_history(scripts: list[Any], why: str | None, watches: int) -> None:
+def test_history_fails_if_the_watch_is_incomplete(scripts: list[Any], message: str | None, watch_count: int) -> None:
     member = ScriptedConnection(*scripts)
 
-    with pytest.raises(EtcdError, match=why):
+    with pytest.raises(EtcdError, match=message):
         list(member.history().changes())
 
-    assert len(member.began) == watches
+    assert len(member.watches) == watch_count
 
 
-def test_what_is_written_meanwhile_belongs_to_it() -> None:
-    history = ScriptedConnection(watched(7, *map(put, range(4, 8)), since=5)).history()
+def test_history_includes_writes_made_during_the_watch() -> None:
+    history = ScriptedConnection(successful_watch(7, *map(put_event, range(4, 8)), since=5)).history()
 
     assert history.revision == next(history.changes()).revision == 7
 
 
-def test_many_keys_come_page_by_page() -> None:
-    """All of one revision, each page from behind the last key."""
-    member, begins = ScriptedConnection(watched(5, put(5))), []
+def test_history_reads_all_pages_of_keys_at_the_same_revision() -> None:
+    member = ScriptedConnection(successful_watch(5, put_event(5)))
+    page_starts = []
 
-    def ask(_: str, request: rpc_pb2.RangeRequest, __: float) -> rpc_pb2.RangeResponse:
-        begins.append((request.key, request.revision))
-        return rpc_pb2.RangeResponse(kvs=[kv_pb2.KeyValue(key=b"/%d" % len(begins))], more=len(begins) < 3)
+    def respond(_: str, request: rpc_pb2.RangeRequest, __: float) -> rpc_pb2.RangeResponse:
+        page_starts.append((request.key, request.revision))
+        return rpc_pb2.RangeResponse(kvs=[kv_pb2.KeyValue(key=b"/%d" % len(page_starts))], more=len(page_starts) < 3)
 
-    member.request = ask
+    member.request = respond
 
     assert list(member.history().keys()) == [b"/1", b"/2", b"/3"]
-    assert begins == [(b"\0", 5), (b"/1\0", 5), (b"/2\0", 5)]
+    assert page_starts == [(b"\0", 5), (b"/1\0", 5), (b"/2\0", 5)]
 
 
-def test_events_are_left_out_and_a_namespace_of_that_name_is_not() -> None:
-    """They are most of what a cluster writes, and nobody brings them back."""
-    keys = [b"/registry/events/shop/a.1", b"/registry/configmaps/events/a", b"/registry/example.com/events/shop/party"]
-    member = ScriptedConnection(watched(4, *map(put, (2, 3, 4), keys)))
+def test_history_omits_kubernetes_events_but_not_similar_keys() -> None:
+    """Events account for most of a cluster's writes and are never restored."""
+    event = b"/registry/events/shop/a.1"
+    config_map = b"/registry/configmaps/events/a"
+    custom_resource = b"/registry/example.com/events/shop/party"
+    member = ScriptedConnection(
+        successful_watch(4, put_event(2, event), put_event(3, config_map), put_event(4, custom_resource))
+    )
 
-    assert [change.key for change in member.history().changes()] == keys[:0:-1]
+    assert [change.key for change in member.history().changes()] == [custom_resource, config_map]
 
 
-def test_feed_asks_for_parts_only_until_the_large_answer_is_past() -> None:
-    """Each revision comes once, and whole. Revision 8 is more than a message may have, and comes in two parts."""
-    created, one = answer(5, created=True), {at: answer(5, events=[put(at)]) for at in range(6, 12)}
-    in_parts = [created, answer(5, events=[put(8)], fragment=True), *(one[at] for at in range(8, 12))]
-    member = ScriptedConnection([created, one[6], one[7], TooLarge()], in_parts, [created, one[10], one[11]])
-    said = {"Range": rpc_pb2.RangeResponse(header=created.header), "Status": rpc_pb2.StatusResponse()}
-    member.request = lambda call, *_: said[call]
+def test_feed_requests_fragments_only_to_get_past_a_large_response() -> None:
+    """Revision 8 exceeds the message size limit and arrives in two fragments."""
+    created = watch_response(5, created=True)
+    by_revision = {revision: watch_response(5, events=[put_event(revision)]) for revision in range(6, 12)}
+    first_fragment = watch_response(5, events=[put_event(8)], fragment=True)
+    member = ScriptedConnection(
+        [created, by_revision[6], by_revision[7], MessageTooLarge()],
+        [created, first_fragment, by_revision[8], by_revision[9], by_revision[10], by_revision[11]],
+        [created, by_revision[10], by_revision[11]],
+    )
+    responses = {"Range": rpc_pb2.RangeResponse(header=created.header), "Status": rpc_pb2.StatusResponse()}
+    member.request = lambda call, *_: responses[call]
 
     feed = GrpcChangeFeed(cast("MemberConnection", member), since=None, deadline=1.0)
+    batches = list(islice(feed, 6))
 
-    received = [(each.first, *map(len, each.revisions)) for each in islice(feed, 6)]
-    assert received == [(6, 1), (7, 1), (8, 2), (9, 1), (10, 1), (11, 1)]
-    assert member.began == [(6, False), (8, True), (10, False)]
+    assert [batch.first for batch in batches] == [6, 7, 8, 9, 10, 11]
+    assert all(len(batch.revisions) == 1 for batch in batches)
+    assert [len(batch.revisions[0]) for batch in batches] == [1, 1, 2, 1, 1, 1]
+    assert member.watches == [Watch(6, fragment=False), Watch(8, fragment=True), Watch(10, fragment=False)]

@@ -1,6 +1,6 @@
-"""Connections and snapshot streams to members that misbehave in ways which a real etcd cannot be asked for.
+"""Tests connections and snapshot streams with faults that cannot be triggered in a real etcd.
 
-The server is gRPC's own, on loopback, with our messages. A stream stalls when the test's clock says so.
+The member is a gRPC server on loopback. The stall timeout cannot expire until a test starts the member's clock.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ import itertools
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Literal, NamedTuple
 
 import grpc
 import pytest
@@ -24,7 +24,7 @@ from etcd_dr.adapters.etcd.connection import MAX_MESSAGE_BYTES, ChannelDialer, M
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.snapshot_stream import StallWatchdog
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable, StreamBroken
-from etcd_dr.ports.etcd import SnapshotChunk
+from etcd_dr.ports.etcd import SnapshotChunk, SnapshotStream
 from fakes.balancer import DOWN, Balancer
 from fakes.clock import FakeClock
 from fakes.etcd_section import HeldClock, authority_in, connected, etcd_section
@@ -32,115 +32,124 @@ from fakes.loopback import closed_port
 from fakes.served_etcd import answer_with
 from real.peers.silent_server import silent_port
 
-HOUR, UP = 3600.0, "up"
-"""A deadline of an hour does not pass: a test that would wait for it fails."""
+HOUR = 3600.0  # If the code waits for this deadline, the test times out.
 
 
-class Member(ExitStack):
-    """Tells its status, answers Snapshot with what `sends` yields, and does `at_login` before it hands out a token."""
+class ScriptedMember(ExitStack):
+    """A gRPC server whose Snapshot and Authenticate handlers a test can replace."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__()
-        self.sends: Callable[[Any], Iterable[tuple[bytes, int]]] = lambda context: [(b"all", 0)]
-        self.at_login: Callable[[Any], object] = lambda context: None
-        self.logins, self.heard, self.has_ended, self.clock = 0, [], threading.Event(), HeldClock()
-        self.login = {"username": "root", "password_file": directory / "password"}
+        # Returns the data and the number of remaining bytes for each message.
+        self.on_snapshot: Callable[[Any], Iterable[tuple[bytes, int]]] = lambda context: [(b"all", 0)]
+        self.on_login: Callable[[Any], object] = lambda context: None
+        self.login_count = 0
+        self.snapshot_metadata: list[dict[str, str]] = []
+        self.call_finished = threading.Event()
+        self.clock = HeldClock()
+        self.login_settings = {"username": "root", "password_file": directory / "password"}
         (directory / "password").write_text("sesame")
         server = grpc.server(self.enter_context(ThreadPoolExecutor(4)))
         answer_with(self, server)
         self.port = server.add_insecure_port("127.0.0.1:0")
         server.start()
         self.callback(lambda: server.stop(grace=0).wait())
-        self.callback(self.has_ended.set)
+        self.callback(self.call_finished.set)
 
-    def connect(self, *ways: str, **settings: Any) -> GrpcEtcdMember:
-        """Connect through a balancer that leads one connection after the other these ways."""
-        self.balancer = self.enter_context(Balancer(*(self.port if way == UP else way for way in ways or [UP])))
+    def connect(self, *backends: int | Literal["down"], **settings: Any) -> GrpcEtcdMember:
+        """Connect through a load balancer that uses the backend ports in turn. The default backend is this member."""
+        self.balancer = self.enter_context(Balancer(*(backends or [self.port])))
         return self.enter_context(connected(f"http://{self.balancer.address}", clock=self.clock, **settings))
 
-    def half_and_silence(self, context: Any) -> Iterator[tuple[bytes, int]]:
+    def send_half_and_hang(self, context: Any) -> Iterator[tuple[bytes, int]]:
         yield b"half", 4
-        self.has_ended.wait()
+        self.call_finished.wait()
 
     def Status(self, request: Any, context: Any) -> Any:  # noqa: N802
         return rpc_pb2.StatusResponse(version="3.5.30")
 
     def Snapshot(self, request: Any, context: Any) -> Any:  # noqa: N802
-        self.heard.append(dict(context.invocation_metadata()))
-        context.add_callback(self.has_ended.set)
-        return (rpc_pb2.SnapshotResponse(blob=blob, remaining_bytes=left) for blob, left in self.sends(context))
+        self.snapshot_metadata.append(dict(context.invocation_metadata()))
+        context.add_callback(self.call_finished.set)
+        return (
+            rpc_pb2.SnapshotResponse(blob=blob, remaining_bytes=remaining)
+            for blob, remaining in self.on_snapshot(context)
+        )
 
     def Authenticate(self, request: Any, context: Any) -> Any:  # noqa: N802
-        self.logins += 1
-        self.at_login(context)
-        return rpc_pb2.AuthenticateResponse(token=f"token-{self.logins}")
+        self.login_count += 1
+        self.on_login(context)
+        return rpc_pb2.AuthenticateResponse(token=f"token-{self.login_count}")
 
 
 @pytest.fixture
-def member(tmp_path: Path) -> Iterator[Member]:
-    with Member(tmp_path) as served:
-        yield served
+def member(tmp_path: Path) -> Iterator[ScriptedMember]:
+    with ScriptedMember(tmp_path) as member:
+        yield member
 
 
-def take(connection: GrpcEtcdMember, *, stall: float = HOUR, total: float = HOUR) -> list[SnapshotChunk]:
+def read_snapshot(connection: GrpcEtcdMember, *, stall: float = HOUR, total: float = HOUR) -> list[SnapshotChunk]:
     with connection.snapshot(stall_deadline=stall, total_deadline=total) as stream:
         return list(stream)
 
 
-def test_next_connection_finds_a_member_and_one_that_broke_is_made_anew(member: Member, tmp_path: Path) -> None:
-    """A balancer ends what was idle for some minutes. http:// is plain, whatever certificates there are for others."""
-    connection = member.connect(DOWN, DOWN, UP, tls=authority_in(tmp_path).issue("client"))
+def test_skips_dead_backends_and_reconnects_after_a_disconnect(member: ScriptedMember, tmp_path: Path) -> None:
+    """Load balancers close idle connections after a few minutes. An http:// endpoint ignores the TLS files."""
+    connection = member.connect(DOWN, DOWN, member.port, tls=authority_in(tmp_path).issue("client"))
 
     assert connection.status(deadline=HOUR).version == "3.5.30"
     member.balancer.cut()
     assert connection.status(deadline=HOUR).version == "3.5.30"
 
 
-@pytest.mark.parametrize("ways", [("silent", UP, UP), ("silent", DOWN, UP)])
-def test_other_connections_begin_beside_one_that_is_never_answered(member: Member, ways: tuple[str, ...]) -> None:
-    ports = {"silent": member.enter_context(silent_port()), DOWN: member.enter_context(closed_port()), UP: member.port}
-    places = (parse_endpoint(f"http://127.0.0.1:{ports[way]}") for way in ways)
-    channels = (open_channel(place, None, None, HOUR, MAX_MESSAGE_BYTES) for place in places)
+@pytest.mark.parametrize("is_second_up", [True, False], ids=["second attempt succeeds", "third attempt succeeds"])
+def test_dials_again_while_the_first_attempt_hangs(member: ScriptedMember, is_second_up: bool) -> None:
+    with silent_port() as unresponsive_port, closed_port() as dead_port:
+        ports = [unresponsive_port, member.port if is_second_up else dead_port, member.port]
+        endpoints = [parse_endpoint(f"http://127.0.0.1:{port}") for port in ports]
+        channels = (open_channel(endpoint, None, None, HOUR, MAX_MESSAGE_BYTES) for endpoint in endpoints)
 
-    with closing(ChannelDialer(channels.__next__, dial_seconds=0.1, monotonic=time.monotonic)) as dialler:
-        assert dialler.dial(HOUR).calls["Status"](rpc_pb2.StatusRequest()).version == "3.5.30"
+        with closing(ChannelDialer(channels.__next__, dial_seconds=0.1, monotonic=time.monotonic)) as dialer:
+            status = dialer.dial(HOUR).calls["Status"](rpc_pb2.StatusRequest())
+
+    assert status.version == "3.5.30"
 
 
-def test_single_member_that_is_down_is_told_without_a_wait(member: Member) -> None:
+def test_reports_a_stopped_member_without_waiting_for_the_deadline(member: ScriptedMember) -> None:
     with pytest.raises(MemberUnreachable):
         member.connect(DOWN).status(deadline=HOUR)
 
     assert member.balancer.connections >= 3
 
 
-def test_deadline_holds_while_another_thread_looks_for_a_connection(member: Member) -> None:
+def test_deadline_applies_while_another_thread_is_dialing(member: ScriptedMember) -> None:
     connection = member.connect()
 
-    with connection._connection._dial_lock, pytest.raises(MemberTimeout) as caught:
+    with connection._connection._dial_lock, pytest.raises(MemberTimeout) as raised:
         connection.status(deadline=0.01)
 
-    assert caught.value.context["reason"] == "deadline"
+    assert raised.value.context["reason"] == "deadline"
 
 
-def test_refused_login_is_not_tried_again(member: Member) -> None:
+def test_does_not_retry_a_rejected_login(member: ScriptedMember) -> None:
     """Every member has the same users."""
-    said = "etcdserver: authentication failed, invalid user ID or password"
-    member.at_login = lambda context: context.abort(grpc.StatusCode.INVALID_ARGUMENT, said)
+    message = "etcdserver: authentication failed, invalid user ID or password"
+    member.on_login = lambda context: context.abort(grpc.StatusCode.INVALID_ARGUMENT, message)
 
     with pytest.raises(AccessDenied):
-        member.connect(**member.login).status(deadline=HOUR)
+        member.connect(**member.login_settings).status(deadline=HOUR)
 
-    assert member.logins == 1
+    assert member.login_count == 1
 
 
-def test_connection_that_is_closed_once_it_is_found_ends_with_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A look whose time is over closes it. gRPC crashes where a call is registered with a closed channel."""
+def test_request_fails_cleanly_if_the_connection_is_closed_during_dialing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A health check closes the connection on timeout. gRPC crashes if a call is registered on a closed channel."""
 
     def register(*_: object, _registered_method: bool = False, **__: object) -> Callable[..., None]:
         assert not (_registered_method and connection.is_closed)
-        return answer
+        return respond
 
-    def answer(*_: object, **__: object) -> None:
+    def respond(*_: object, **__: object) -> None:
         if connection.is_closed:
             raise ValueError("Cannot invoke RPC: Channel closed!")
         connection.close()
@@ -149,129 +158,173 @@ def test_connection_that_is_closed_once_it_is_found_ends_with_an_error(monkeypat
     monkeypatch.setattr("etcd_dr.adapters.etcd.connection.open_channel", lambda *_: channel)
     connection = MemberConnection(etcd_section(["http://m1:2379"]), "http://m1:2379", clock=FakeClock())
 
-    with pytest.raises(EtcdError) as ended:
+    with pytest.raises(EtcdError) as raised:
         connection.request("Status", rpc_pb2.StatusRequest(), HOUR)
 
-    assert ended.value.context["reason"] == "closed"
+    assert raised.value.context["reason"] == "closed"
 
 
-def test_members_own_copy_is_asked_for_and_passed_on_unjudged(member: Member) -> None:
-    """With `hasleader` a survivor would refuse. A stream that ends early is for the pipeline to find."""
-    member.sends = lambda context: [(b"half", 4), (b"", 4)]
+def test_snapshot_does_not_require_a_leader_or_validate_the_chunks(member: ScriptedMember) -> None:
+    """With `hasleader`, a member without quorum would reject the call. The snapshot pipeline detects truncation."""
+    member.on_snapshot = lambda context: [(b"half", 4), (b"", 4)]
 
-    assert take(member.connect()) == [SnapshotChunk(b"half", 4), SnapshotChunk(b"", 4)]
-    assert "hasleader" not in member.heard[0]
+    assert read_snapshot(member.connect()) == [SnapshotChunk(b"half", 4), SnapshotChunk(b"", 4)]
+    assert "hasleader" not in member.snapshot_metadata[0]
 
 
-def test_giant_message_is_not_taken_into_memory(member: Member) -> None:
-    member.sends = lambda context: [(bytes(MAX_MESSAGE_BYTES + 1), 0)]
+def test_rejects_an_oversized_message(member: ScriptedMember) -> None:
+    member.on_snapshot = lambda context: [(bytes(MAX_MESSAGE_BYTES + 1), 0)]
 
     with pytest.raises(EtcdError):
-        take(member.connect())
+        read_snapshot(member.connect())
 
 
-def test_stream_that_never_stands_still_ends_by_the_total_deadline(member: Member) -> None:
-    member.sends = lambda context: itertools.repeat((b"x", 1000))
+def test_total_deadline_stops_an_endless_stream(member: ScriptedMember) -> None:
+    member.on_snapshot = lambda context: itertools.repeat((b"x", 1000))
 
-    with pytest.raises(MemberTimeout) as caught:
-        take(member.connect(), total=0.2)
+    with pytest.raises(MemberTimeout) as raised:
+        read_snapshot(member.connect(), total=0.2)
 
-    assert caught.value.context["reason"] == "deadline"
+    assert raised.value.context["reason"] == "deadline"
 
 
-def test_server_that_gives_up_mid_stream_broke_it(member: Member) -> None:
-    def fails(context: Any) -> Iterator[tuple[bytes, int]]:
+def test_reports_a_server_error_after_the_first_chunk_as_a_broken_stream(member: ScriptedMember) -> None:
+    def fail_after_half(context: Any) -> Iterator[tuple[bytes, int]]:
         yield b"half", 4
         context.abort(grpc.StatusCode.UNKNOWN, "read /var/lib/etcd/member/snap/db: input/output error")
 
-    member.sends = fails
+    member.on_snapshot = fail_after_half
 
-    with pytest.raises(StreamBroken, match="input/output error") as caught:
-        take(member.connect())
+    with pytest.raises(StreamBroken, match="input/output error") as raised:
+        read_snapshot(member.connect())
 
-    assert caught.value.context["received_bytes"] == 4
+    assert raised.value.context["received_bytes"] == 4
 
 
-def test_silence_before_the_first_message_or_in_the_login_ends_by_the_stall_deadline(member: Member) -> None:
+def test_stall_deadline_applies_to_the_login_and_the_first_message(member: ScriptedMember) -> None:
     member.clock.runs = True
-    member.at_login = lambda context: member.has_ended.wait()
-    member.sends = lambda context: member.has_ended.wait() and []
+    member.on_login = lambda context: member.call_finished.wait()
+    member.on_snapshot = lambda context: member.call_finished.wait() and []
     connection = member.connect()
     connection.status(deadline=HOUR)
 
     with pytest.raises(MemberTimeout):
-        take(member.connect(**member.login), stall=0.2)
-    with pytest.raises(MemberTimeout) as caught:
-        take(connection, stall=0.05)
+        read_snapshot(member.connect(**member.login_settings), stall=0.2)
+    with pytest.raises(MemberTimeout) as raised:
+        read_snapshot(connection, stall=0.05)
 
-    assert caught.value.context["reason"] == "stalled"
+    assert raised.value.context["reason"] == "stalled"
 
 
-@pytest.mark.parametrize(
-    ("happens", "kind", "reason"),
-    [
-        pytest.param(lambda member, *_: setattr(member.clock, "runs", True), MemberTimeout, "stalled", id="silence"),
-        pytest.param(lambda member, *_: member.balancer.cut(), MemberUnreachable, None, id="a reset is not the end"),
-        pytest.param(lambda _, connection, stream: stream.cancel(), Cancelled, None, id="cancelled"),
-        pytest.param(lambda _, connection, stream: connection.close(), EtcdError, "closed", id="connection closed"),
-    ],
-)
-def test_wait_in_the_middle_of_a_stream_is_ended(member: Member, happens: Any, kind: type, reason: str | None) -> None:
-    member.sends = member.half_and_silence
+class PendingRead(NamedTuple):
+    connection: GrpcEtcdMember
+    stream: SnapshotStream
+    future: Future[list[SnapshotChunk]]
+
+
+@contextmanager
+def pending_read(member: ScriptedMember) -> Iterator[PendingRead]:
+    """Read four bytes of a snapshot, and wait in another thread for a second chunk that never arrives."""
+    member.on_snapshot = member.send_half_and_hang
     connection = member.connect()
     connection.status(deadline=HOUR)
 
     with connection.snapshot(stall_deadline=0.05, total_deadline=HOUR) as stream, ThreadPoolExecutor() as reader:
-        next(chunks := iter(stream))
-        assert stream._watchdog._armed_at is None, "an upload that waits for its store is no stalled member"
-        rest = reader.submit(list, chunks)
-        happens(member, connection, stream)
-        error: Any = rest.exception()
-
-    assert (type(error), error.context.get("reason")) == (kind, reason)
-    assert reason == "closed" or error.context["received_bytes"] == 4
+        chunks = iter(stream)
+        next(chunks)
+        assert stream._watchdog._armed_at is None, "time spent in the consumer must not count as a stall"
+        yield PendingRead(connection, stream, reader.submit(list, chunks))
 
 
-def test_stream_that_is_left_ends_on_the_member_and_leaves_no_thread(member: Member) -> None:
-    """The end of the call is what releases the member's read transaction."""
-    member.sends = member.half_and_silence
+def test_stall_deadline_interrupts_a_pending_read(member: ScriptedMember) -> None:
+    with pending_read(member) as read:
+        member.clock.runs = True
+        error = read.future.exception()
+
+    assert type(error) is MemberTimeout
+    assert error.context["reason"] == "stalled"
+    assert error.context["received_bytes"] == 4
+
+
+def test_connection_reset_is_not_mistaken_for_the_end_of_the_stream(member: ScriptedMember) -> None:
+    with pending_read(member) as read:
+        member.balancer.cut()
+        error = read.future.exception()
+
+    assert type(error) is MemberUnreachable
+    assert error.context.get("reason") is None
+    assert error.context["received_bytes"] == 4
+
+
+def test_cancellation_interrupts_a_pending_read(member: ScriptedMember) -> None:
+    with pending_read(member) as read:
+        read.stream.cancel()
+        error = read.future.exception()
+
+    assert type(error) is Cancelled
+    assert error.context.get("reason") is None
+    assert error.context["received_bytes"] == 4
+
+
+def test_closing_the_connection_interrupts_a_pending_read(member: ScriptedMember) -> None:
+    with pending_read(member) as read:
+        read.connection.close()
+        error = read.future.exception()
+
+    assert type(error) is EtcdError
+    assert error.context["reason"] == "closed"
+
+
+def test_closing_a_stream_cancels_the_call_and_stops_the_watchdog(member: ScriptedMember) -> None:
+    """The member keeps its read transaction open until the call finishes."""
+    member.on_snapshot = member.send_half_and_hang
 
     with member.connect().snapshot(stall_deadline=HOUR, total_deadline=HOUR) as stream:
-        next(_still_held := iter(stream))
+        next(_open_iterator := iter(stream))
 
-    assert member.has_ended.wait()
+    assert member.call_finished.wait()
     assert "snapshot-watchdog" not in {thread.name for thread in threading.enumerate()}
     with pytest.raises(Cancelled):
         list(stream)
 
 
-def test_stale_token_is_renewed_once(member: Member) -> None:
-    def only_for_the_second(context: Any) -> Iterator[tuple[bytes, int]]:
-        if member.heard[-1]["token"] != "token-2":
+def test_stale_token_is_renewed_once(member: ScriptedMember) -> None:
+    def accept_only_second_token(context: Any) -> Iterator[tuple[bytes, int]]:
+        if member.snapshot_metadata[-1]["token"] != "token-2":
             context.abort(grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
         yield b"all", 0
 
-    member.sends = only_for_the_second
+    member.on_snapshot = accept_only_second_token
 
-    assert take(member.connect(**member.login)) == [SnapshotChunk(b"all", 0)]
+    assert read_snapshot(member.connect(**member.login_settings)) == [SnapshotChunk(b"all", 0)]
     with pytest.raises(AccessDenied):
-        take(member.connect(**member.login))
-    assert [each["token"] for each in member.heard] == ["token-1", "token-2", "token-3", "token-4"]
+        read_snapshot(member.connect(**member.login_settings))
+    assert [metadata["token"] for metadata in member.snapshot_metadata] == ["token-1", "token-2", "token-3", "token-4"]
 
 
-def test_watchdog_counts_only_while_something_is_expected() -> None:
-    clock, waited, barks = FakeClock(), [], []
-    watchdog = StallWatchdog(stall_seconds=10, on_stall=lambda: barks.append(sum(waited)), monotonic=clock.monotonic)
-    watchdog.stop()  # a stream that was never read has one too
+def test_watchdog_measures_a_stall_only_while_armed() -> None:
+    clock = FakeClock()
+    waits = []
+    fired_after = []
+    watchdog = StallWatchdog(
+        stall_seconds=10, on_stall=lambda: fired_after.append(sum(waits)), monotonic=clock.monotonic
+    )
+    watchdog.stop()  # A stream that is never read stops its watchdog without having started it.
 
     def wait(seconds: float) -> None:
-        waited.append(seconds)
-        if len(waited) == 3:
+        waits.append(seconds)
+        if len(waits) == 3:
+            # The third wait returns 6 seconds after the watchdog is armed, so 4 seconds remain.
             watchdog.arm()
-        clock.advance(seconds - 4 * (len(waited) == 3))
+            clock.advance(6)
+        else:
+            clock.advance(seconds)
 
     watchdog._stopped = SimpleNamespace(wait=wait)
     assert not watchdog.has_fired
+
     watchdog._watch()
 
-    assert (waited, barks, watchdog.has_fired) == ([10, 10, 10, 4], [34], True)
+    assert waits == [10, 10, 10, 4]
+    assert fired_after == [34]
+    assert watchdog.has_fired

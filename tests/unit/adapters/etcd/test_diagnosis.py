@@ -1,4 +1,4 @@
-"""Causes found by looking: each against a listener on loopback that has exactly that fault."""
+"""Tests the diagnosis of connection failures, using loopback servers that each have one fault."""
 
 from __future__ import annotations
 
@@ -30,9 +30,10 @@ from fakes.etcd_section import authority_in, connected, etcd_section
 from fakes.loopback import Serve, closed_port, listening, server_tls
 from real.peers.silent_server import silent_port
 
-NOW, DAY = datetime.now(UTC), timedelta(days=1)  # the standard library's `ssl` judges by the machine's clock
-PAST = {"valid_from": NOW - 9 * DAY, "valid_until": NOW - DAY}
-FUTURE = {"valid_from": NOW + DAY, "valid_until": NOW + 9 * DAY}
+NOW = datetime.now(UTC)  # The `ssl` module validates certificates against the system clock.
+DAY = timedelta(days=1)
+EXPIRED = {"valid_from": NOW - 9 * DAY, "valid_until": NOW - DAY}
+NOT_YET_VALID = {"valid_from": NOW + DAY, "valid_until": NOW + 9 * DAY}
 
 
 @pytest.fixture
@@ -41,19 +42,19 @@ def authority(tmp_path: Path) -> LocalAuthority:
 
 
 def tls_server(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED) -> Serve:
-    """Serve TLS as etcd does: demand a client certificate, and wait for the greeting."""
+    """Return a handler that, like etcd, requires a client certificate and waits for the client to send data."""
     context = server_tls(files, *protocols, verify_mode=verify_mode)
 
     def serve(connection: socket.socket) -> None:
-        with context.wrap_socket(connection, server_side=True) as secured:
-            secured.recv(100)
-            secured.sendall(b"settings")
+        with context.wrap_socket(connection, server_side=True) as tls_connection:
+            tls_connection.recv(100)
+            tls_connection.sendall(b"settings")
 
     return serve
 
 
-def diagnose(place: str, client: TlsFiles | None = None, *, seconds: float = 120) -> Any:
-    url = f"{'https' if client else 'http'}://{place}"
+def diagnose(address: str, client: TlsFiles | None = None, *, seconds: float = 120) -> Any:
+    url = f"{'https' if client else 'http'}://{address}"
     material = client and read_tls_material(etcd_section([url], client))
     return explain_connection(parse_endpoint(url), material, seconds=seconds, now=NOW)
 
@@ -64,24 +65,31 @@ def diagnose_server(serve: Serve, client: TlsFiles | None = None) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("its", "ours", "reason", "said"),
+    ("server_options", "client_options", "reason", "message"),
     [
-        pytest.param(PAST, {}, "expired", f"{NOW - DAY:%Y-%m-%d}", id="the member's has expired"),
-        pytest.param(FUTURE, {}, "not-yet-valid", f"{NOW + DAY:%Y-%m-%d}", id="the member's is of tomorrow"),
-        pytest.param({"serves": False}, {}, "purpose", "", id="the member's is for clients"),
-        pytest.param({}, FUTURE, "client-not-yet-valid", "", id="ours is of tomorrow"),
+        pytest.param(EXPIRED, {}, "expired", f"{NOW - DAY:%Y-%m-%d}", id="server certificate expired"),
+        pytest.param(
+            NOT_YET_VALID, {}, "not-yet-valid", f"{NOW + DAY:%Y-%m-%d}", id="server certificate not yet valid"
+        ),
+        pytest.param({"serves": False}, {}, "purpose", "", id="server uses a client certificate"),
+        pytest.param({}, NOT_YET_VALID, "client-not-yet-valid", "", id="client certificate not yet valid"),
     ],
 )
-def test_wrong_certificate_is_named(authority: LocalAuthority, its: Any, ours: Any, reason: str, said: str) -> None:
-    error = diagnose_server(tls_server(authority.issue("server", **its), "h2"), authority.issue("client", **ours))
+def test_diagnoses_an_invalid_certificate(
+    authority: LocalAuthority, server_options: Any, client_options: Any, reason: str, message: str
+) -> None:
+    error = diagnose_server(
+        tls_server(authority.issue("server", **server_options), "h2"), authority.issue("client", **client_options)
+    )
 
-    assert (type(error), error.context["reason"]) == (TlsRefused, reason)
-    assert said in error.message
+    assert type(error) is TlsRefused
+    assert error.context["reason"] == reason
+    assert message in error.message
     assert error.next_step
     assert Failure.of(error).is_certificate_expired is (reason == "expired")
 
 
-def test_grpc_has_the_last_word_where_nothing_is_wrong_or_the_files_are_gone(authority: LocalAuthority) -> None:
+def test_no_diagnosis_if_the_connection_works_or_the_key_was_deleted(authority: LocalAuthority) -> None:
     client = authority.issue("client")
     with listening(tls_server(authority.issue("server"), "h2")) as port:
         url = f"https://127.0.0.1:{port}"
@@ -92,48 +100,82 @@ def test_grpc_has_the_last_word_where_nothing_is_wrong_or_the_files_are_gone(aut
         assert explain_connection(parse_endpoint(url), material, seconds=120, now=NOW) is None
 
 
-def test_member_that_is_not_there_is_unreachable(authority: LocalAuthority, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A load balancer without members closes what it accepts: that is no matter of certificates."""
-
-    def knows_no_name(host: str, *_: object, **__: object) -> None:
-        host.encode("idna")  # as the real one, which so refuses a label of more than 63 characters
-        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-
+def test_diagnoses_a_closed_port() -> None:
     with closed_port() as port:
-        refused = diagnose(f"127.0.0.1:{port}")
-    closed = diagnose_server(lambda _: None, authority.issue("client"))
-    monkeypatch.setattr(socket, "getaddrinfo", knows_no_name)
-    unknown, too_long = diagnose("etcd-0.invalid:2379"), diagnose(f"{'a' * 70}.invalid:2379")
+        error = diagnose(f"127.0.0.1:{port}")
 
-    assert {type(error) for error in (refused, closed, unknown, too_long)} == {MemberUnreachable}
-    assert "refused" in refused.message
-    assert "etcd-0.invalid" in unknown.message
-    probe = HttpMemberProbe(etcd_section([url := "https://etcd-0.invalid:2379"]), clock=FakeClock())
-    failure = probe.certificate(url, role=CertificateRole.SERVER, deadline=120).failure
-    assert (failure.code, "cannot resolve host etcd-0.invalid" in failure.message) == (MemberUnreachable.code, True)
-    assert not _is_local_host("etcd-0.invalid")
+    assert type(error) is MemberUnreachable
+    assert "refused" in error.message
 
 
-def test_web_server_is_no_etcd_and_no_server_of_tls(authority: LocalAuthority) -> None:
-    """Or a proxy, or etcd's metrics port."""
+def test_immediate_disconnect_is_not_a_tls_error(authority: LocalAuthority) -> None:
+    """A load balancer without backends accepts connections and then closes them."""
+    error = diagnose_server(lambda _: None, authority.issue("client"))
 
-    def plain(connection: socket.socket) -> None:
-        if connection.recv(100).startswith((b"GET", b"PRI")):
-            connection.sendall(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
-
-    client = authority.issue("client")
-    without_tls, only_http_1 = diagnose_server(plain, client), diagnose_server(plain)
-    with_tls = diagnose_server(tls_server(authority.issue("server")), client)
-
-    assert (type(without_tls), without_tls.context["reason"]) == (TlsRefused, "tls-against-plain")
-    assert only_http_1.context["reason"] == with_tls.context["reason"] == "not-etcd"
-    assert "HTTP/1" in only_http_1.message
+    assert type(error) is MemberUnreachable
 
 
-@pytest.mark.parametrize(("scheme", "is_unchecked"), [("http", False), ("https", False), ("https", True)])
-def test_dial_timeout_ends_the_wait_for_a_member_that_hangs(scheme: str, is_unchecked: bool) -> None:
-    """SIGSTOP, a hung disk: the kernel completes the connection. The look for the reason takes no longer."""
-    settings = {"dial_timeout": "600ms", "insecure_skip_tls_verify": is_unchecked}
+class TestUnresolvableHost:
+    @pytest.fixture(autouse=True)
+    def failing_resolver(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        def getaddrinfo(host: str, *_: object, **__: object) -> None:
+            host.encode("idna")  # Like the real function, reject labels longer than 63 characters.
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+        monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+
+    def test_diagnosis_includes_the_host(self) -> None:
+        error = diagnose("etcd-0.invalid:2379")
+
+        assert type(error) is MemberUnreachable
+        assert "etcd-0.invalid" in error.message
+
+    def test_host_with_an_overlong_label_is_unreachable(self) -> None:
+        assert type(diagnose(f"{'a' * 70}.invalid:2379")) is MemberUnreachable
+
+    def test_certificate_probe_reports_the_failure(self) -> None:
+        url = "https://etcd-0.invalid:2379"
+        probe = HttpMemberProbe(etcd_section([url]), clock=FakeClock())
+
+        failure = probe.certificate(url, role=CertificateRole.SERVER, deadline=120).failure
+
+        assert failure.code == MemberUnreachable.code
+        assert "cannot resolve host etcd-0.invalid" in failure.message
+
+    def test_host_is_not_local(self) -> None:
+        assert not _is_local_host("etcd-0.invalid")
+
+
+def serve_http1(connection: socket.socket) -> None:
+    """Respond like a web server, a proxy or etcd's metrics port."""
+    if connection.recv(100).startswith((b"GET", b"PRI")):
+        connection.sendall(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
+
+
+def test_diagnoses_a_server_without_tls(authority: LocalAuthority) -> None:
+    error = diagnose_server(serve_http1, authority.issue("client"))
+
+    assert type(error) is TlsRefused
+    assert error.context["reason"] == "tls-against-plain"
+
+
+def test_http1_server_is_not_etcd() -> None:
+    error = diagnose_server(serve_http1)
+
+    assert error.context["reason"] == "not-etcd"
+    assert "HTTP/1" in error.message
+
+
+def test_tls_server_without_http2_is_not_etcd(authority: LocalAuthority) -> None:
+    error = diagnose_server(tls_server(authority.issue("server")), authority.issue("client"))
+
+    assert error.context["reason"] == "not-etcd"
+
+
+@pytest.mark.parametrize(("scheme", "skip_verify"), [("http", False), ("https", False), ("https", True)])
+def test_dial_timeout_applies_to_a_hung_member(scheme: str, skip_verify: bool) -> None:
+    """The kernel still accepts connections after SIGSTOP or a disk hang. The timeout also limits the diagnosis."""
+    settings = {"dial_timeout": "600ms", "insecure_skip_tls_verify": skip_verify}
 
     with silent_port() as port, connected(f"{scheme}://127.0.0.1:{port}", **settings) as member:
         with pytest.raises(MemberTimeout) as raised:
@@ -142,42 +184,47 @@ def test_dial_timeout_ends_the_wait_for_a_member_that_hangs(scheme: str, is_unch
 
 
 @pytest.mark.parametrize("key", [ed25519.Ed25519PrivateKey.generate(), ec.generate_private_key(ec.SECP521R1())])
-def test_member_with_a_key_that_grpc_cannot_verify_does_not_look_as_if_it_were_down(tmp_path: Path, key: Any) -> None:
-    """BoringSSL offers neither Ed25519 nor P-521; the error says that, and what to issue instead."""
+def test_diagnoses_a_key_algorithm_that_grpc_does_not_support(tmp_path: Path, key: Any) -> None:
+    """BoringSSL offers neither Ed25519 nor P-521. Such a member must not be reported as down."""
     files = authority_in(tmp_path).issue("member")
-    usual = x509.load_pem_x509_certificate(files.certificate.read_bytes())
-    made = x509.CertificateBuilder(usual.subject, usual.subject, key.public_key(), 1, NOW - DAY, NOW + DAY)
-    made = made.add_extension(usual.extensions.get_extension_for_class(x509.SubjectAlternativeName).value, False)
-    signed = made.sign(key, None if isinstance(key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
+    template = x509.load_pem_x509_certificate(files.certificate.read_bytes())
+    builder = x509.CertificateBuilder(template.subject, template.subject, key.public_key(), 1, NOW - DAY, NOW + DAY)
+    builder = builder.add_extension(
+        template.extensions.get_extension_for_class(x509.SubjectAlternativeName).value, False
+    )
+    signed = builder.sign(key, None if isinstance(key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
     files.certificate.write_bytes(signed.public_bytes(pem.Encoding.PEM))
     files.key.write_bytes(key.private_bytes(pem.Encoding.PEM, pem.PrivateFormat.PKCS8, pem.NoEncryption()))
 
     with (
         listening(tls_server(files, "h2", verify_mode=ssl.CERT_NONE)) as port,
         connected(f"https://127.0.0.1:{port}", cacert=files.certificate) as member,
-        pytest.raises(TlsRefused) as caught,
+        pytest.raises(TlsRefused) as raised,
     ):
         member.status(deadline=120)
 
-    assert caught.value.context["reason"] == "algorithms"
-    assert "P-256" in caught.value.next_step
+    assert raised.value.context["reason"] == "algorithms"
+    assert "P-256" in raised.value.next_step
 
 
-COME_IN = """
+CONNECT_TO_RELAY = """
 import socket, sys
-with socket.socket(socket.AF_UNIX) as us:
-    us.connect(chr(0) + sys.argv[1])
-    print(len(us.recv(1)))
+with socket.socket(socket.AF_UNIX) as client:
+    client.connect(chr(0) + sys.argv[1])
+    print(len(client.recv(1)))
 """
 
 
-def test_relay_to_an_unchecked_member_lets_no_other_process_in() -> None:
-    """It would speak to etcd with our client certificate."""
+def test_tls_relay_rejects_other_processes() -> None:
+    """Otherwise, any local process could access etcd with the relay's client certificate."""
     with socket.create_server(("127.0.0.1", 0)) as member:
         member.setblocking(False)
         endpoint = parse_endpoint(f"https://127.0.0.1:{member.getsockname()[1]}")
         with closing(TlsRelay(endpoint, create_unverified_context(), dial_seconds=30)) as relay:
-            assert subprocess.check_output([sys.executable, "-c", COME_IN, relay.listen().partition(":")[2]]) == b"0\n"
+            assert (
+                subprocess.check_output([sys.executable, "-c", CONNECT_TO_RELAY, relay.listen().partition(":")[2]])
+                == b"0\n"
+            )
 
         with pytest.raises(BlockingIOError):
             member.accept()

@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import count
 from types import SimpleNamespace
 
-import grpc
 import pytest
+from grpc import StatusCode
 
 from etcd_dr.adapters.etcd.failures import translate
 from etcd_dr.adapters.etcd.keys import GrpcKeyClient
@@ -44,8 +44,8 @@ class ScriptedMember:
         return rpc_pb2.RangeResponse(header=self._header)
 
 
-def etcd_error(code: str, detail: str) -> EtcdError:
-    error = SimpleNamespace(code=lambda: grpc.StatusCode[code], details=lambda: detail)
+def etcd_error(code: StatusCode, detail: str) -> EtcdError:
+    error = SimpleNamespace(code=lambda: code, details=lambda: detail)
     return translate(error, call="Txn", endpoint=ScriptedMember.endpoint, seconds=1)
 
 
@@ -57,21 +57,23 @@ def make_client(*members: ScriptedMember) -> GrpcKeyClient:
 @pytest.mark.parametrize(
     ("code", "detail"),
     [
-        ("RESOURCE_EXHAUSTED", "etcdserver: too many requests"),
-        ("UNAVAILABLE", "etcdserver: leader changed"),
-        ("UNKNOWN", "raft proposal dropped"),
-        ("UNAVAILABLE", "Socket closed"),
+        (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many requests"),
+        (StatusCode.UNAVAILABLE, "etcdserver: leader changed"),
+        (StatusCode.UNKNOWN, "raft proposal dropped"),
+        (StatusCode.UNAVAILABLE, "Socket closed"),
     ],
 )
-def test_retries_a_transient_failure(code: str, detail: str) -> None:
+def test_retries_a_transient_failure(code: StatusCode, detail: str) -> None:
     client = make_client(ScriptedMember({"Txn": [etcd_error(code, detail)]}))
 
     assert client.commit(WRITES) == REVISION
 
 
 def test_reports_lost_quorum_instead_of_the_rejection_by_a_learner() -> None:
-    voter = ScriptedMember({"Txn": [etcd_error("UNAVAILABLE", "etcdserver: no leader")] * 10})
-    learner = ScriptedMember({"Txn": [etcd_error("UNAVAILABLE", "etcdserver: rpc not supported for learner")] * 10})
+    voter = ScriptedMember({"Txn": [etcd_error(StatusCode.UNAVAILABLE, "etcdserver: no leader")] * 10})
+    learner = ScriptedMember(
+        {"Txn": [etcd_error(StatusCode.UNAVAILABLE, "etcdserver: rpc not supported for learner")] * 10}
+    )
 
     with pytest.raises(MemberTimeout, match="no leader"):
         make_client(voter, learner).commit(WRITES)
@@ -96,7 +98,9 @@ def test_never_fails_over_to_another_cluster() -> None:
 
 @pytest.mark.parametrize(("denied_call", "permission"), [("Range", "read"), ("Txn", "write")])
 def test_a_denied_transaction_names_the_missing_permission(denied_call: str, permission: str) -> None:
-    member = ScriptedMember({denied_call: [etcd_error("PERMISSION_DENIED", "etcdserver: permission denied")] * 2})
+    member = ScriptedMember(
+        {denied_call: [etcd_error(StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")] * 2}
+    )
 
     with pytest.raises(AccessDenied, match=f"no {permission} permission for prefix /app/$"):
         make_client(member).commit(WRITES)

@@ -20,12 +20,16 @@ def mesh() -> Iterator[FakeCluster]:
     """Serve a cluster in which the first endpoint responds as a different member each time."""
     cluster = FakeCluster.of_three()
     member_ids = itertools.cycle([member.id for member in cluster.members])
-    cluster.on_call = lambda *_: setattr(cluster["m1"], "id", next(member_ids))
+
+    def switch_member(*_: object) -> None:
+        cluster["m1"].id = next(member_ids)
+
+    cluster.on_call = switch_member
     with served(cluster):
         yield cluster
 
 
-def test_request_is_not_sent_if_responses_on_one_connection_come_from_several_members(mesh: FakeCluster) -> None:
+def test_pinned_request_is_not_sent_if_several_members_respond(mesh: FakeCluster) -> None:
     with connected(mesh["m1"].endpoint) as connection:
         connection.pin(mesh["m2"].id)
         with pytest.raises(EtcdError) as raised:

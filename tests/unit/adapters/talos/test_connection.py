@@ -1,4 +1,4 @@
-"""A node's connection: a refusal that comes after the handshake, the short way out of a chunk, and its close."""
+"""Tests for the connection to a Talos node: TLS diagnosis, chunk decoding and event loop shutdown."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 from google.protobuf.message import DecodeError
 from grpclib.exceptions import StreamTerminatedError
 from hypothesis import given
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
@@ -28,53 +28,60 @@ from fakes.clock import FakeClock
 from fakes.loopback import listening, server_tls
 from real.peers.talos.pki import Authority
 
-REFUSAL_TAKES_SECONDS = 0.5  # longer than any look at a connection that is content, and far from what is waited for
+# Longer than the check of a healthy connection, but well below the timeout of the diagnosis.
+REJECTION_DELAY_SECONDS = 0.5
 
 
-def refuse_slowly(context: ssl.SSLContext, is_over: threading.Event, connection: socket.socket) -> None:
-    """Demand a client certificate, and look at it only after a while, as a busy node behind a slow link."""
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+def reject_after_delay(context: ssl.SSLContext, test_finished: threading.Event, connection: socket.socket) -> None:
+    """Verify the client certificate after a delay, like a busy node on a slow network."""
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     tls = context.wrap_bio(incoming, outgoing, server_side=True)
     incoming.write(connection.recv(65536))
     with contextlib.suppress(ssl.SSLWantReadError):
         tls.do_handshake()
     connection.sendall(outgoing.read())
-    incoming.write(connection.recv(65536))  # its certificate, with which its handshake is done
-    is_over.wait(REFUSAL_TAKES_SECONDS)
+    incoming.write(connection.recv(65536))  # The client sends its certificate and considers the handshake complete.
+    test_finished.wait(REJECTION_DELAY_SECONDS)
     with contextlib.suppress(ssl.SSLError):
         tls.do_handshake()
     connection.sendall(outgoing.read())
 
 
-TRUSTED = Authority.of_ten_years()
+TRUSTED_CA = Authority.of_ten_years()
 
 
 @pytest.fixture
 def port(tmp_path: Path) -> Iterator[int]:
-    """Where a slow refuser listens that knows one authority."""
-    files = TRUSTED.issue("node", addresses=["127.0.0.1"]).write(tmp_path, "node", ca=TRUSTED.certificate)
-    context, is_over = server_tls(files, "h2", verify_mode=ssl.CERT_REQUIRED), threading.Event()
-    with listening(partial(refuse_slowly, context, is_over)) as port:
+    """Start a slow TLS server that trusts only TRUSTED_CA, and yield its port."""
+    files = TRUSTED_CA.issue("node", addresses=["127.0.0.1"]).write(tmp_path, "node", ca=TRUSTED_CA.certificate)
+    context = server_tls(files, "h2", verify_mode=ssl.CERT_REQUIRED)
+    test_finished = threading.Event()
+    with listening(partial(reject_after_delay, context, test_finished)) as port:
         yield port
-    is_over.set()
+    test_finished.set()
 
 
 @pytest.mark.parametrize(
     ("signer", "valid_from", "reason"),
     [
-        pytest.param(Authority.of_ten_years(), None, "client-authority", id="another authority signed it"),
+        pytest.param(Authority.of_ten_years(), None, "client-authority", id="signed by another CA"),
         pytest.param(
-            TRUSTED,
+            TRUSTED_CA,
             datetime.now(UTC) + timedelta(days=1),
             "client-certificate",
-            id="not valid yet, for which TLS has no alert of its own",
+            id="not yet valid, which has no dedicated TLS alert",
         ),
     ],
 )
-def test_refusal_is_waited_for(port: int, signer: Authority, valid_from: datetime | None, reason: str) -> None:
-    """It is told as that, and not as a node that cannot be reached: gRPC knew only that its connection ended."""
-    own = signer.issue("", organizations=["os:reader"], valid_from=valid_from)
-    context = TalosContext("x", (), (), TRUSTED.certificate.decode(), own.certificate.decode(), own.key.decode())
+def test_diagnosis_waits_for_a_late_rejection_of_the_client_certificate(
+    port: int, signer: Authority, valid_from: datetime | None, reason: str
+) -> None:
+    """gRPC reports only a lost connection, which would suggest that the node is unreachable."""
+    client = signer.issue("", organizations=["os:reader"], valid_from=valid_from)
+    context = TalosContext(
+        "x", (), (), TRUSTED_CA.certificate.decode(), client.certificate.decode(), client.key.decode()
+    )
 
     with closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=SystemClock())) as connection:
         error = connection.diagnose(StreamTerminatedError("Connection lost"), call="Version")
@@ -104,15 +111,17 @@ def test_tls_error_about_an_expired_certificate_sets_certificate_expired(
 ) -> None:
     """A recovery assessment reads this flag to distinguish an expired certificate from an untrusted one."""
     now = datetime.now(UTC)
-    issue = partial(TRUSTED.issue, valid_from=now - timedelta(days=10))
+    issue = partial(TRUSTED_CA.issue, valid_from=now - timedelta(days=10))
     node = issue("node", addresses=["127.0.0.1"], valid_until=now + timedelta(days=node_days_left))
     client = issue("", organizations=["os:reader"], valid_until=now + timedelta(days=client_days_left))
-    node_tls = server_tls(node.write(tmp_path, "node", ca=TRUSTED.certificate), "h2", verify_mode=ssl.CERT_REQUIRED)
-    context = TalosContext("x", (), (), TRUSTED.certificate.decode(), client.certificate.decode(), client.key.decode())
+    node_tls = server_tls(node.write(tmp_path, "node", ca=TRUSTED_CA.certificate), "h2", verify_mode=ssl.CERT_REQUIRED)
+    context = TalosContext(
+        "x", (), (), TRUSTED_CA.certificate.decode(), client.certificate.decode(), client.key.decode()
+    )
     clock = FakeClock(now - timedelta(days=clock_days_behind))
 
     with (
-        listening(partial(refuse_slowly, node_tls, threading.Event())) as port,
+        listening(partial(reject_after_delay, node_tls, threading.Event())) as port,
         closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=clock)) as connection,
     ):
         error = connection.diagnose(StreamTerminatedError("Connection lost"), call="Version")
@@ -127,31 +136,29 @@ CODEC = RawChunkCodec()
 
 
 @pytest.mark.parametrize("size", [0, 1, 127, 128, 1024, 16383, 16384, 70_000])
-def test_every_length_is_read(size: int) -> None:
-    """Around the borders of the length's encoding."""
+def test_decodes_chunks_at_varint_length_boundaries(size: int) -> None:
     body = bytes(range(256)) * (size // 256 + 1)
 
     assert CODEC.decode(common_pb2.Data(bytes=body[:size]).SerializeToString(), RawChunk) == body[:size]
 
 
 def test_metadata_of_a_forwarding_node_is_skipped() -> None:
-    """A node that passes a stream on puts its name in front."""
+    """A node that proxies a stream adds metadata before the data."""
     message = common_pb2.Data(metadata=common_pb2.Metadata(hostname="10.0.0.2"), bytes=b"abc")
 
     assert CODEC.decode(message.SerializeToString(), RawChunk) == b"abc"
 
 
 def test_error_of_a_forwarded_node_is_raised() -> None:
-    """The call as a whole ends well, so this is the only place that tells."""
+    """The call itself succeeds, so the error appears only in the metadata."""
     message = common_pb2.Data(metadata=common_pb2.Metadata(error="rpc error"))
 
     with pytest.raises(ForwardedError):
         CODEC.decode(message.SerializeToString(), RawChunk)
 
 
-@given(some.binary(max_size=300), some.binary(max_size=40))
-def test_agrees_with_protobuf_on_anything(body: bytes, tail: bytes) -> None:
-    """Whatever follows in a message, both read the same or both refuse."""
+@given(st.binary(max_size=300), st.binary(max_size=40))
+def test_codec_agrees_with_protobuf_on_arbitrary_trailing_bytes(body: bytes, tail: bytes) -> None:
     data = common_pb2.Data(bytes=body).SerializeToString() + tail
     try:
         parsed = common_pb2.Data.FromString(data)
@@ -163,65 +170,68 @@ def test_agrees_with_protobuf_on_anything(body: bytes, tail: bytes) -> None:
         assert CODEC.decode(data, RawChunk) == parsed.bytes
 
 
-_PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
-class Hold:
-    """Holds the loop's thread from when it comes to it until it is let go."""
+class LoopBlocker:
+    """A callback that blocks the event loop until `release` is set."""
 
     def __init__(self) -> None:
-        self.reached, self.let_go = threading.Event(), threading.Event()
+        self.reached = threading.Event()
+        self.release = threading.Event()
 
     def __call__(self) -> None:
         self.reached.set()
-        self.let_go.wait(_PATIENCE_SECONDS)
+        self.release.wait(TIMEOUT_SECONDS)
 
 
-async def one() -> int:
+async def return_one() -> int:
     return 1
 
 
-def test_call_that_ends_in_the_turn_of_the_stop_is_answered() -> None:
-    """A loop that is closed drops what it has not done yet, and among that the word that a call has ended."""
-    loop, before, after = LoopThread("test"), Hold(), Hold()
-    loop.run(one(), seconds=_PATIENCE_SECONDS)
+def test_delivers_a_result_from_the_last_iteration_of_the_loop() -> None:
+    """Closing a loop discards pending callbacks, including the callback that delivers a result."""
+    loop = LoopThread("test")
+    before = LoopBlocker()
+    after = LoopBlocker()
+    loop.run(return_one(), seconds=TIMEOUT_SECONDS)
     loop.call_soon(before)
-    call = loop.submit(one())
+    call = loop.submit(return_one())
     loop.call_soon(after)
-    before.let_go.set()
-    assert after.reached.wait(_PATIENCE_SECONDS)
+    before.release.set()
+    assert after.reached.wait(TIMEOUT_SECONDS)
 
     stopping = threading.Thread(target=loop.stop)
     stopping.start()
     while not loop.is_stopped:
         stopping.join(0.01)
-    loop.call_soon(print)  # comes back when the stop is handed over
-    after.let_go.set()
+    loop.call_soon(print)  # This call returns only after the stop request has been queued.
+    after.release.set()
 
-    assert call.result(_PATIENCE_SECONDS) == 1
+    assert call.result(TIMEOUT_SECONDS) == 1
     stopping.join()
 
 
-@pytest.mark.parametrize("moment", range(20))
-def test_callers_hear_of_a_stop_whenever_it_comes(moment: int) -> None:
-    """A wish to stop closes connections that other threads are about to use."""
+@pytest.mark.parametrize("delay_steps", range(20))
+def test_concurrent_callers_get_loop_closed_when_the_loop_stops(delay_steps: int) -> None:
+    """Cancellation closes connections that other threads are about to use."""
     loop = LoopThread("test")
-    ended: list[bool] = []
+    closed_errors: list[bool] = []
 
-    def ask_on_and_on() -> None:
+    def call_until_closed() -> None:
         try:
             while True:
-                loop.run(one(), seconds=_PATIENCE_SECONDS)
+                loop.run(return_one(), seconds=TIMEOUT_SECONDS)
         except LoopClosed:
-            ended.append(True)
+            closed_errors.append(True)
 
-    callers = [threading.Thread(target=ask_on_and_on, daemon=True) for _ in range(3)]
+    callers = [threading.Thread(target=call_until_closed, daemon=True) for _ in range(3)]
     for caller in callers:
         caller.start()
 
-    callers[0].join(0.0005 * moment)
+    callers[0].join(0.0005 * delay_steps)
     loop.stop()
     for caller in callers:
-        caller.join(_PATIENCE_SECONDS)
+        caller.join(TIMEOUT_SECONDS)
 
-    assert len(ended) == len(callers)
+    assert len(closed_errors) == len(callers)

@@ -1,4 +1,4 @@
-"""Talos nodes as etcd members: what each says of itself, and one connection for all who ask it at once."""
+"""Tests for accessing etcd members through the Talos API, and for sharing node connections."""
 
 from __future__ import annotations
 
@@ -20,32 +20,32 @@ from real.peers.talos.pki import Authority
 from real.peers.talos.talosconfig import write_talosconfig
 
 
-def test_read_through_quorum_goes_through_the_node_itself() -> None:
-    """It is what makes a member catch up: through another one it would prove nothing of this one."""
+def test_linearizable_read_uses_the_members_own_node() -> None:
+    """The read forces this member to catch up. A read through another node would not verify this member."""
     fleet = FakeFleet.healthy(1)
     [address] = fleet.nodes()
-    fleet[address].fail("EtcdMemberList", MemberTimeout("it stands still"))
+    fleet[address].fail("EtcdMemberList", MemberTimeout("timed out"))
     member = TalosMember(fleet[address], endpoint=address, cluster_id=1)
 
     with pytest.raises(MemberTimeout):
         member.read(linearizable=True, deadline=1.0)
 
 
-def test_probe_tells_what_talos_publishes_of_etcd() -> None:
-    """So that `health` judges its quota and its flags here, too."""
+def test_probe_reads_the_quota_and_flags_from_the_etcd_spec() -> None:
+    """The `health` command evaluates both."""
     fleet = FakeFleet.healthy(1)
     [address] = fleet.nodes()
     spec = {"name": "talos-1", "extraArgs": {"quota-backend-bytes": "8589934592"}}
     fleet[address].publish(ETCD_SPEC, "etcd", spec)
 
-    seen = FakeTalosProbe(cast("TalosNodes", fleet)).probe_http(f"talos://{address}", deadline=1.0)
+    result = FakeTalosProbe(cast("TalosNodes", fleet)).probe_http(f"talos://{address}", deadline=1.0)
 
-    assert seen.metrics.value == MemberMetrics(db_quota_bytes=8 << 30)
-    assert seen.command_line.value == ("--quota-backend-bytes=8589934592",)
+    assert result.metrics.value == MemberMetrics(db_quota_bytes=8 << 30)
+    assert result.command_line.value == ("--quota-backend-bytes=8589934592",)
 
 
-def test_probe_that_may_not_ask_tells_nothing() -> None:
-    """os:etcd:backup sees no resources, and that is no fault of the member."""
+def test_probe_returns_an_empty_result_if_access_is_denied() -> None:
+    """The os:etcd:backup role cannot read resources. This is not a fault of the member."""
     fleet = FakeFleet.healthy(1)
     [address] = fleet.nodes()
     fleet[address].roles = ("os:etcd:backup",)
@@ -54,8 +54,7 @@ def test_probe_that_may_not_ask_tells_nothing() -> None:
 
 
 @pytest.fixture
-def deaf() -> Iterator[str]:
-    """An address at which nobody listens."""
+def closed_address() -> Iterator[str]:
     with closed_port() as port:
         yield f"127.0.0.1:{port}"
 
@@ -63,34 +62,35 @@ def deaf() -> Iterator[str]:
 @pytest.fixture
 def nodes(tmp_path: Path) -> TalosNodes:
     authority = Authority.of_ten_years()
-    own = authority.issue("", organizations=["os:reader"])
+    client = authority.issue("", organizations=["os:reader"])
     file = write_talosconfig(
-        tmp_path / "config", context="x", ca=authority.certificate, pair=own, endpoints=(), nodes=()
+        tmp_path / "config", context="x", ca=authority.certificate, pair=client, endpoints=(), nodes=()
     )
     return TalosNodes(TalosSection(config_file=file), clock=SystemClock(), share_connections=True)
 
 
-def test_connection_ends_with_the_last_who_uses_it(nodes: TalosNodes, deaf: str) -> None:
-    """A health round that is over must not cut off the doctor."""
-    round_, doctor = nodes.open(f"talos://{deaf}"), nodes.open(deaf)
+def test_shared_connection_stays_open_until_its_last_user_closes_it(nodes: TalosNodes, closed_address: str) -> None:
+    """A finished health check must not disconnect a running `doctor` check."""
+    health_check = nodes.open(f"talos://{closed_address}")
+    doctor = nodes.open(closed_address)
 
-    round_.close()
-    round_.close()
+    health_check.close()
+    health_check.close()
 
     with pytest.raises(MemberUnreachable):
         doctor.version(deadline=60.0)
     doctor.close()
-    with pytest.raises(EtcdError) as closed:
+    with pytest.raises(EtcdError) as raised:
         doctor.version(deadline=60.0)
-    assert closed.value.context["reason"] == "closed"
+    assert raised.value.context["reason"] == "closed"
 
 
-def test_node_that_everyone_left_is_connected_anew(nodes: TalosNodes, deaf: str) -> None:
-    """With the talosconfig as it is then: in a pod it is renewed every few hours."""
-    nodes.open(deaf).close()
+def test_reconnects_after_the_shared_connection_was_closed(nodes: TalosNodes, closed_address: str) -> None:
+    """The new connection uses the current talosconfig, which is renewed every few hours in a pod."""
+    nodes.open(closed_address).close()
 
-    again = nodes.open(deaf)
+    reopened = nodes.open(closed_address)
 
     with pytest.raises(MemberUnreachable):
-        again.version(deadline=60.0)
-    again.close()
+        reopened.version(deadline=60.0)
+    reopened.close()

@@ -1,6 +1,6 @@
-"""What a node answers, taken in: texts as one line, its clock out of its log, a kubeconfig out of an unfinished tar.
+"""Tests for parsing a node's responses: error messages, log timestamps and the kubeconfig archive.
 
-Lines of logs are as 1.4.6 and 1.13.9 write them, on machines and in containers.
+The log lines have the formats of Talos 1.4.6 and 1.13.9, on machines and in containers.
 """
 
 from __future__ import annotations
@@ -16,54 +16,54 @@ from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
 from etcd_dr.errors import EtcdError
 from fakes.backup_files import tarred
 
-SAID = "1 error occurred:\n\t* context deadline exceeded\n\n"
-LINE = "1 error occurred: * context deadline exceeded"
+MULTILINE_ERROR = "1 error occurred:\n\t* context deadline exceeded\n\n"
+SINGLE_LINE_ERROR = "1 error occurred: * context deadline exceeded"
 
 
-class Connection:
-    """One that answers every call with the same message."""
+class StubConnection:
+    """Returns the same response for every call."""
 
-    def __init__(self, answer: Any) -> None:
-        self._answer = answer
+    def __init__(self, response: Any) -> None:
+        self._response = response
         self.metadata: dict[str, str] = {}
 
     def invoke(self, *_: object, **__: object) -> Any:
-        return self._answer
+        return self._response
 
     def __str__(self) -> str:
         return "10.0.0.1:50000"
 
 
-def node(answer: Any) -> GrpclibTalosNode:
-    return GrpclibTalosNode(Connection(answer), release=lambda: None)  # type: ignore[arg-type]  # all that a call needs
+def node_returning(response: Any) -> GrpclibTalosNode:
+    return GrpclibTalosNode(StubConnection(response), release=lambda: None)  # type: ignore[arg-type]
 
 
-def told_of_a_service(said: str) -> tuple[str, str]:
-    """Return what becomes of these words as the message of a service's health, and as an event."""
-    events = machine_pb2.ServiceEvents(events=[machine_pb2.ServiceEvent(state="Running", msg=said)])
-    service = machine_pb2.ServiceInfo(id="etcd", events=events, health=machine_pb2.ServiceHealth(last_message=said))
-    answer = machine_pb2.ServiceListResponse(messages=[machine_pb2.ServiceList(services=[service])])
-    [report] = node(answer).services(deadline=1)
+def parse_service_messages(text: str) -> tuple[str, str]:
+    """Return `text` as parsed from a service's health message and from a service event."""
+    events = machine_pb2.ServiceEvents(events=[machine_pb2.ServiceEvent(state="Running", msg=text)])
+    service = machine_pb2.ServiceInfo(id="etcd", events=events, health=machine_pb2.ServiceHealth(last_message=text))
+    response = machine_pb2.ServiceListResponse(messages=[machine_pb2.ServiceList(services=[service])])
+    [report] = node_returning(response).services(deadline=1)
     return report.last_message, report.events[0].message
 
 
-def test_service_tells_its_history_in_lines() -> None:
-    assert told_of_a_service(SAID) == (LINE, LINE)
+def test_service_messages_are_joined_into_one_line() -> None:
+    assert parse_service_messages(MULTILINE_ERROR) == (SINGLE_LINE_ERROR, SINGLE_LINE_ERROR)
 
 
-def test_error_beside_an_answer_is_one_line() -> None:
-    """A node that asks another one puts its failure there."""
-    failed = machine_pb2.Version(metadata=common_pb2.Metadata(error=SAID))
+def test_error_in_response_metadata_is_joined_into_one_line() -> None:
+    """A node that proxies a request reports the target node's error in the metadata."""
+    failed = machine_pb2.Version(metadata=common_pb2.Metadata(error=MULTILINE_ERROR))
 
-    with pytest.raises(EtcdError) as caught:
-        node(machine_pb2.VersionResponse(messages=[failed])).version(deadline=1)
+    with pytest.raises(EtcdError) as raised:
+        node_returning(machine_pb2.VersionResponse(messages=[failed])).version(deadline=1)
 
-    assert caught.value.message == f"Version request failed: {LINE}"
+    assert raised.value.message == f"Version request failed: {SINGLE_LINE_ERROR}"
 
 
-def test_long_text_keeps_its_end() -> None:
-    """Talos lists every error of many attempts, and the last one says how it ended."""
-    message, event = told_of_a_service("first attempt\n" + "x" * 1000 + "\n\tlast attempt")
+def test_long_message_is_shortened_in_the_middle() -> None:
+    """Talos lists the errors of all attempts, and the last error is the outcome."""
+    message, event = parse_service_messages("first attempt\n" + "x" * 1000 + "\n\tlast attempt")
 
     assert message == event
     assert message.startswith("first attempt x")
@@ -72,97 +72,111 @@ def test_long_text_keeps_its_end() -> None:
 
 
 NOON = 1_787_227_200.0  # 2026-08-20T12:00:00Z
-CALL = "[/machine.MachineService/Version] 1.2ms unary Success (:authority=localhost;etcd-dr-call={word};talos-role=os:reader)"
-ON_A_MACHINE = f"2026/08/20 12:00:02.500000 machined OK {CALL}"
-IN_A_CONTAINER = f"2026/08/20 12:00:02.500000 machined 2026/08/20 12:00:02 OK {CALL}"
-OF_APID = f"2026/08/20 12:00:02.500000 log.go:98: OK {CALL}"
-OLD = f"machined OK {CALL}"
-OLD_IN_A_CONTAINER = f"machined 2026/08/20 12:00:02 OK {CALL}"
-
-
-EARLIER = ON_A_MACHINE.replace("{word}", "earlier").replace("12:00:02", "03:00:00")
-OF_OTHERS = (
+CALL_ID = "test-call"
+CALL = f"[/machine.MachineService/Version] 1.2ms unary Success (:authority=localhost;etcd-dr-call={CALL_ID};talos-role=os:reader)"
+MACHINED_LINE = f"2026/08/20 12:00:02.500000 machined OK {CALL}"
+EARLIER_CALL_LINE = MACHINED_LINE.replace(CALL_ID, "earlier").replace("12:00:02", "03:00:00")
+OTHER_CLIENT_LINE = (
     "2026/08/20 12:00:09.000000 machined OK [/machine.MachineService/{}] 1ms unary Success (:authority=localhost)"
 )
 
 
 @pytest.mark.parametrize(
-    ("lines", "took", "told"),
+    ("lines", "resolution_seconds"),
     [
-        pytest.param([ON_A_MACHINE], 0, (2.5, 0), id="the first time in the line has microseconds"),
-        pytest.param([IN_A_CONTAINER], 0, (2.5, 0), id="in a container, too"),
-        pytest.param([OF_APID], 0, (2.5, 0), id="and in the log of apid"),
-        pytest.param([ON_A_MACHINE], 4, (0.5, 2), id="half of the time that the question took is the uncertainty"),
-        pytest.param([OLD_IN_A_CONTAINER], 0, (2.5, 0.5), id="a time that was cut off lies anywhere in its second"),
-        pytest.param(
-            [EARLIER, ON_A_MACHINE, OF_OTHERS.format("Memory")],
-            0,
-            (2.5, 0),
-            id="earlier looks and calls of others do not count",
-        ),
-        pytest.param([], 0, None, id="no line"),
-        pytest.param([OLD], 0, None, id="no time"),
-        pytest.param([ON_A_MACHINE.replace("{word}", "theirs")], 0, None, id="another caller's"),
-        pytest.param([ON_A_MACHINE.replace("2026/08/20", "2026/13/45")], 0, None, id="no such day"),
-        pytest.param([OF_OTHERS.format("Version")], 0, None, id="without what was sent"),
+        pytest.param([MACHINED_LINE], 0, id="machined"),
+        pytest.param([f"2026/08/20 12:00:02.500000 machined 2026/08/20 12:00:02 OK {CALL}"], 0, id="container"),
+        pytest.param([f"2026/08/20 12:00:02.500000 log.go:98: OK {CALL}"], 0, id="apid"),
+        pytest.param([f"machined 2026/08/20 12:00:02 OK {CALL}"], 0.5, id="old container format without microseconds"),
+        pytest.param([EARLIER_CALL_LINE, MACHINED_LINE, OTHER_CLIENT_LINE.format("Memory")], 0, id="among other calls"),
     ],
 )
-def test_clock_is_read_from_our_own_call(lines: list[str], took: float, told: tuple[float, float] | None) -> None:
-    """`told` is its offset and the resolution. Nothing is guessed, and no more is certain than lies beyond that."""
-    reading = parse_clock_reading(
-        "\n".join(lines).replace("{word}", "ours"), "ours", sent_at=NOON, received_at=NOON + took
-    )
+def test_reads_the_clock_offset_from_the_log_line_of_the_call(lines: list[str], resolution_seconds: float) -> None:
+    reading = parse_clock_reading("\n".join(lines), CALL_ID, sent_at=NOON, received_at=NOON)
 
-    assert (reading and (reading.offset_seconds, reading.resolution_seconds)) == pytest.approx(told, abs=1e-5)
-    assert not took or reading.min_skew_seconds == 0.0
+    assert reading.offset_seconds == pytest.approx(2.5, abs=1e-5)
+    assert reading.resolution_seconds == pytest.approx(resolution_seconds, abs=1e-5)
 
 
-CONFIG = b"apiVersion: v1\nkind: Config\n" * 40
+def test_clock_uncertainty_is_half_the_round_trip_time() -> None:
+    reading = parse_clock_reading(MACHINED_LINE, CALL_ID, sent_at=NOON, received_at=NOON + 4)
+
+    assert reading.offset_seconds == pytest.approx(0.5, abs=1e-5)
+    assert reading.resolution_seconds == pytest.approx(2, abs=1e-5)
+    assert reading.min_skew_seconds == 0.0
 
 
-def header(name: str = "kubeconfig", *, size: int = len(CONFIG), kind: bytes = tarfile.REGTYPE) -> bytes:
-    """Return what stands before the content."""
+@pytest.mark.parametrize(
+    "log",
+    [
+        pytest.param("", id="empty log"),
+        pytest.param(f"machined OK {CALL}", id="old format without a timestamp"),
+        pytest.param(MACHINED_LINE.replace(CALL_ID, "other"), id="different call ID"),
+        pytest.param(MACHINED_LINE.replace("2026/08/20", "2026/13/45"), id="invalid date"),
+        pytest.param(OTHER_CLIENT_LINE.format("Version"), id="no call ID"),
+    ],
+)
+def test_no_clock_reading_without_a_timestamp_for_the_call(log: str) -> None:
+    assert parse_clock_reading(log, CALL_ID, sent_at=NOON, received_at=NOON) is None
+
+
+KUBECONFIG = b"apiVersion: v1\nkind: Config\n" * 40
+
+
+def tar_header(name: str = "kubeconfig", *, size: int = len(KUBECONFIG), kind: bytes = tarfile.REGTYPE) -> bytes:
     entry = tarfile.TarInfo(name)
-    entry.size, entry.type = size, kind
+    entry.size = size
+    entry.type = kind
     return entry.tobuf(tarfile.USTAR_FORMAT)
 
 
-def finished(*names: str) -> bytes:
-    """Return a whole tar in which every file has the same content."""
-    return tarred(dict.fromkeys(names, CONFIG))
+def complete_tar(*names: str) -> bytes:
+    """Return a tar archive in which every file contains KUBECONFIG."""
+    return tarred(dict.fromkeys(names, KUBECONFIG))
 
 
-def gz(data: bytes) -> bytes:
-    """Pack it without the time: pytest names cases by their bytes, and each of its processes must find the same names."""
+def compress(data: bytes) -> bytes:
     return gzip.compress(data, mtime=0)
 
 
 @pytest.mark.parametrize(
     "tar",
-    [header() + CONFIG, finished("kubeconfig"), finished("other", "./kubeconfig")],
-    ids=["without an end", "finished", "second of two"],
+    [tar_header() + KUBECONFIG, complete_tar("kubeconfig"), complete_tar("other", "./kubeconfig")],
+    ids=["no end-of-archive marker", "complete archive", "second of two files"],
 )
-def test_file_is_read_wherever_the_archive_ends(tar: bytes) -> None:
-    """Talos' own ends with the content."""
-    assert extract_kubeconfig(gz(tar)) == CONFIG
+def test_extracts_the_kubeconfig(tar: bytes) -> None:
+    """Talos sends an archive that stops immediately after the file content."""
+    assert extract_kubeconfig(compress(tar)) == KUBECONFIG
 
 
 @pytest.mark.parametrize(
-    ("packed", "says"),
+    ("archive", "message"),
     [
-        (b"", "the response is empty"),
-        (b"apiVersion: v1", "not a valid gzip archive"),
-        (gz(b""), "the response is empty"),
-        (gz(CONFIG), "not a tar archive"),
-        (gz(header()[:300]), "truncated"),
-        (gz(header() + CONFIG[:700]), f"truncated after 700 of {len(CONFIG)} bytes"),
-        (gz(finished("kubeconfig"))[:-9], "the gzip archive is truncated"),
-        (gz(finished("other")), "does not contain a kubeconfig"),
-        (gz(header("other") + CONFIG), "does not contain a kubeconfig"),
-        (gz(header(kind=tarfile.DIRTYPE, size=0) + bytes(1024)), "does not contain a kubeconfig"),
+        pytest.param(b"", "the response is empty", id="empty response"),
+        pytest.param(b"apiVersion: v1", "not a valid gzip archive", id="not gzip"),
+        pytest.param(compress(b""), "the response is empty", id="empty gzip stream"),
+        pytest.param(compress(KUBECONFIG), "not a tar archive", id="not tar"),
+        pytest.param(compress(tar_header()[:300]), "truncated", id="truncated header"),
+        pytest.param(
+            compress(tar_header() + KUBECONFIG[:700]),
+            f"truncated after 700 of {len(KUBECONFIG)} bytes",
+            id="truncated content",
+        ),
+        pytest.param(compress(complete_tar("kubeconfig"))[:-9], "the gzip archive is truncated", id="truncated gzip"),
+        pytest.param(compress(complete_tar("other")), "does not contain a kubeconfig", id="other file"),
+        pytest.param(
+            compress(tar_header("other") + KUBECONFIG),
+            "does not contain a kubeconfig",
+            id="other file without an end-of-archive marker",
+        ),
+        pytest.param(
+            compress(tar_header(kind=tarfile.DIRTYPE, size=0) + bytes(1024)),
+            "does not contain a kubeconfig",
+            id="directory",
+        ),
     ],
 )
-def test_what_is_no_such_archive_is_named(packed: bytes, says: str) -> None:
-    """Whoever reads it learns whether to ask again or to look for what stands between."""
-    with pytest.raises(ValueError, match=says):
-        extract_kubeconfig(packed)
+def test_explains_why_a_kubeconfig_archive_is_invalid(archive: bytes, message: str) -> None:
+    """The cause helps the user decide whether to retry or to check for a proxy."""
+    with pytest.raises(ValueError, match=message):
+        extract_kubeconfig(archive)

@@ -1,8 +1,9 @@
-"""The stream of a node: silences, slow consumers, breaks, and what is held in memory meanwhile."""
+"""Tests for streams from a Talos node: stalls, backpressure, errors and message framing."""
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
@@ -14,7 +15,7 @@ from grpclib.const import Cardinality, Handler, Status
 from grpclib.exceptions import GRPCError
 from grpclib.server import Server
 from hypothesis import given
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.loop_thread import LoopThread
@@ -34,12 +35,12 @@ from fakes.loopback import server_tls
 from fakes.until import until
 from real.peers.talos.pki import Authority
 
-SILENCE = None
+HANG = None
 STALL_SECONDS = 20.0
 
 
 class ScriptedNode:
-    """Serves EtcdSnapshot: the chunks of its script, up to an error or a silence."""
+    """Serves EtcdSnapshot from a script. Each item is a chunk to send, an error to raise, or HANG."""
 
     def __init__(self) -> None:
         self.script: Sequence[bytes | GRPCError | None] = ()
@@ -48,7 +49,7 @@ class ScriptedNode:
     async def _snapshot(self, stream: Any) -> None:
         await stream.recv_message()
         for part in self.script:
-            if part is SILENCE:
+            if part is HANG:
                 await asyncio.Event().wait()
             if not isinstance(part, bytes):
                 raise part
@@ -67,10 +68,11 @@ def node() -> ScriptedNode:
 
 @pytest.fixture
 def connection(node: ScriptedNode, tmp_path: Path) -> Iterator[NodeConnection]:
-    """To the node, with the role os:reader."""
+    """Serve the node on loopback, and connect with the os:reader role."""
     authority = Authority.of_ten_years()
-    pair, own = authority.issue("node", addresses=["127.0.0.1"]), authority.issue("", organizations=["os:reader"])
-    tls = server_tls(pair.write(tmp_path, "node", ca=authority.certificate), "h2")
+    server_pair = authority.issue("node", addresses=["127.0.0.1"])
+    client_pair = authority.issue("", organizations=["os:reader"])
+    tls = server_tls(server_pair.write(tmp_path, "node", ca=authority.certificate), "h2")
     loop = LoopThread("node")
 
     async def start() -> Server:
@@ -81,61 +83,61 @@ def connection(node: ScriptedNode, tmp_path: Path) -> Iterator[NodeConnection]:
     server = loop.run(start(), seconds=60)
     port = server._server.sockets[0].getsockname()[1]
     certificate = authority.certificate.decode()
-    context = TalosContext("x", (), (), certificate, own.certificate.decode(), own.key.decode())
-    with closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=SystemClock())) as opened:
-        yield opened
+    context = TalosContext("x", (), (), certificate, client_pair.certificate.decode(), client_pair.key.decode())
+    with closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=SystemClock())) as connection:
+        yield connection
     loop.call_soon(server.close)
     loop.stop()
 
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch: pytest.MonkeyPatch) -> FakeClock:
-    """The deadlines of a stream are those of asyncio, whose time stands still here until a test moves it."""
+    """Replace asyncio's clock, so that stream deadlines expire only when a test advances the time."""
     clock = FakeClock()
     monkeypatch.setattr(asyncio.BaseEventLoop, "time", lambda _: clock.monotonic())
     return clock
 
 
-def outwait_a_stall(clock: FakeClock, connection: NodeConnection) -> None:
-    """Let two such periods pass, in steps after which the stream's loop does what is due."""
+def advance_past_stall_deadline(clock: FakeClock, connection: NodeConnection) -> None:
+    """Advance by twice the stall deadline, and let the event loop run its timers after each step."""
     for _ in range(8):
         clock.advance(STALL_SECONDS / 4)
         connection.loop.run(asyncio.sleep(0), seconds=60)
 
 
-def stream_of(connection: NodeConnection, *, in_bulk: bool = True) -> TalosStream:
+def open_stream(connection: NodeConnection, *, in_bulk: bool = True) -> TalosStream:
     request = machine_pb2.EtcdSnapshotRequest()
     return TalosStream(
         connection, "EtcdSnapshot", request, stall_deadline=STALL_SECONDS, total_deadline=120, in_bulk=in_bulk
     )
 
 
-def drained(stream: TalosStream, *, after_each: Callable[[], object] = lambda: None) -> tuple[int, EtcdDrError]:
-    """Read to the failure, and return what came before it."""
+def read_until_error(stream: TalosStream, *, on_chunk: Callable[[], object] = lambda: None) -> tuple[int, EtcdDrError]:
+    """Return the number of bytes received and the error that stopped the stream."""
     received = 0
     try:
         for chunk in stream:
             received += len(chunk.blob)
-            after_each()
+            on_chunk()
     except EtcdDrError as error:
         return received, error
-    raise AssertionError("it ended well")
+    raise AssertionError("the stream finished without an error")
 
 
 @pytest.mark.parametrize("in_bulk", [True, False])
-def test_bytes_arrive_in_order_and_whole(node: ScriptedNode, connection: NodeConnection, in_bulk: bool) -> None:
-    """However they were cut: in bulk, and message by message where a later grpclib does not let us."""
+def test_receives_all_bytes_in_order(node: ScriptedNode, connection: NodeConnection, in_bulk: bool) -> None:
+    """Reading single messages is the fallback for grpclib versions that do not allow bulk reads."""
     node.script = chunks = [bytes([number % 251]) * (number * 37 % 3000) for number in range(1000)]
 
-    with stream_of(connection, in_bulk=in_bulk) as stream:
+    with open_stream(connection, in_bulk=in_bulk) as stream:
         assert b"".join(chunk.blob for chunk in stream) == b"".join(chunks)
 
 
-def test_installed_library_lets_us_read_in_bulk(node: ScriptedNode, connection: NodeConnection) -> None:
-    """Where it does not any more, streams are slower and right; this test says so first."""
+def test_installed_grpclib_allows_bulk_reads(node: ScriptedNode, connection: NodeConnection) -> None:
+    """If this test fails after an upgrade, streams still work but are slower."""
     node.script = [b"abc"]
 
-    async def look() -> object:
+    async def find_bulk_source() -> object:
         async with machine_grpc.MachineServiceStub(await connection.channel()).EtcdSnapshot.open() as stream:
             await stream.send_message(machine_pb2.EtcdSnapshotRequest(), end=True)
             await stream.recv_initial_metadata()
@@ -144,120 +146,126 @@ def test_installed_library_lets_us_read_in_bulk(node: ScriptedNode, connection: 
                 pass
             return source
 
-    assert connection.loop.run(look(), seconds=60) is not None
+    assert connection.loop.run(find_bulk_source(), seconds=60) is not None
 
 
-def test_slow_consumer_is_no_stall_and_holds_the_node_back(
+def test_slow_consumer_causes_backpressure_instead_of_a_timeout(
     node: ScriptedNode, connection: NodeConnection, clock: FakeClock
 ) -> None:
-    """Only our own waiting counts; what is held meanwhile stays bounded."""
+    """Only time spent waiting for the node counts as a stall."""
     node.script = [bytes(64 << 10)] * 640
 
-    with stream_of(connection) as stream:
+    with open_stream(connection) as stream:
         chunks = iter(stream)
         received = len(next(chunks).blob)
         until(lambda: stream._queue.is_full)
-        outwait_a_stall(clock, connection)
-        sent_meanwhile = node.sent_bytes
+        advance_past_stall_deadline(clock, connection)
+        sent_while_paused = node.sent_bytes
         received += sum(len(chunk.blob) for chunk in chunks)
 
     assert received == 40 << 20
-    assert sent_meanwhile < 16 << 20
+    assert sent_while_paused < 16 << 20
 
 
-@pytest.mark.parametrize(
-    ("script", "kind", "context"),
-    [
-        pytest.param(
-            [bytes(3000), SILENCE],
-            MemberTimeout,
-            {"reason": "stalled", "received_bytes": 3000},
-            id="a silence, for which Talos would wait for ever",
-        ),
-        pytest.param(
-            [bytes(3000), GRPCError(Status.UNKNOWN, "failed reading")], StreamBroken, {}, id="a failure after data"
-        ),
-        pytest.param(
-            [GRPCError(Status.PERMISSION_DENIED, "not authorized")],
-            AccessDenied,
-            {"needed_role": "os:etcd:backup", "own_roles": "os:reader"},
-            id="a refusal before data",
-        ),
-    ],
-)
-def test_break_is_told_after_what_came_before_it(
-    node: ScriptedNode,
-    connection: NodeConnection,
-    clock: FakeClock,
-    script: list[Any],
-    kind: type[EtcdError],
-    context: dict[str, object],
-) -> None:
-    node.script = script
+def test_stalled_stream_times_out(node: ScriptedNode, connection: NodeConnection, clock: FakeClock) -> None:
+    """Talos itself would wait indefinitely."""
+    node.script = [bytes(3000), HANG]
 
-    with stream_of(connection) as stream:
-        received, error = drained(stream, after_each=lambda: SILENCE in script and outwait_a_stall(clock, connection))
+    with open_stream(connection) as stream:
+        received, error = read_until_error(stream, on_chunk=lambda: advance_past_stall_deadline(clock, connection))
 
-    assert received == sum(map(len, script[:-1]))
-    assert isinstance(error, kind)
-    assert context.items() <= error.context.items()
-    assert ("failed reading" in error.message) is (kind is StreamBroken)
+    assert received == 3000
+    assert isinstance(error, MemberTimeout)
+    assert error.context["reason"] == "stalled"
+    assert error.context["received_bytes"] == 3000
+    assert "failed reading" not in error.message
 
 
-def test_closing_the_connection_ends_the_stream_and_refuses_the_next(
-    node: ScriptedNode, connection: NodeConnection
-) -> None:
-    node.script = [bytes(2000), SILENCE]
+def test_delivers_received_data_before_raising_a_server_error(node: ScriptedNode, connection: NodeConnection) -> None:
+    node.script = [bytes(3000), GRPCError(Status.UNKNOWN, "failed reading")]
 
-    with stream_of(connection) as stream:
+    with open_stream(connection) as stream:
+        received, error = read_until_error(stream)
+
+    assert received == 3000
+    assert isinstance(error, StreamBroken)
+    assert "failed reading" in error.message
+
+
+def test_denied_stream_reports_the_required_role(node: ScriptedNode, connection: NodeConnection) -> None:
+    node.script = [GRPCError(Status.PERMISSION_DENIED, "not authorized")]
+
+    with open_stream(connection) as stream:
+        received, error = read_until_error(stream)
+
+    assert received == 0
+    assert isinstance(error, AccessDenied)
+    assert error.context["needed_role"] == "os:etcd:backup"
+    assert error.context["own_roles"] == "os:reader"
+    assert "failed reading" not in error.message
+
+
+def test_closing_the_connection_fails_current_and_later_streams(node: ScriptedNode, connection: NodeConnection) -> None:
+    node.script = [bytes(2000), HANG]
+
+    with open_stream(connection) as stream:
         chunks = iter(stream)
         next(chunks)
         connection.close()
         with pytest.raises(EtcdError):
             list(chunks)
 
-    with stream_of(connection) as stream:
-        assert drained(stream)[1].context["reason"] == "closed"
+    with open_stream(connection) as stream:
+        _, error = read_until_error(stream)
+    assert error.context["reason"] == "closed"
 
 
 def framed(messages: list[bytes]) -> bytes:
     return b"".join(b"\0" + len(message).to_bytes(4, "big") + message for message in messages)
 
 
-@given(some.lists(some.binary(max_size=40), max_size=20), some.lists(some.integers(1, 30), min_size=1, max_size=8))
-def test_pieces_of_any_size_give_the_same_messages(messages: list[bytes], sizes: list[int]) -> None:
-    """A header may be torn as well."""
-    body, cutter, found, at, turn = framed(messages), GrpcMessageSplitter(), [], 0, 0
-    while at < len(body):
-        size = sizes[turn % len(sizes)]
-        found += cutter.feed(body[at : at + size])
-        at, turn = at + size, turn + 1
+@given(st.lists(st.binary(max_size=40), max_size=20), st.lists(st.integers(1, 30), min_size=1, max_size=8))
+def test_splitter_reassembles_messages_from_chunks_of_any_size(messages: list[bytes], sizes: list[int]) -> None:
+    """A chunk boundary can also fall inside a message header."""
+    body = framed(messages)
+    chunk_sizes = itertools.cycle(sizes)
+    splitter = GrpcMessageSplitter()
 
-    cutter.finish()
+    received = []
+    while body:
+        size = next(chunk_sizes)
+        received += splitter.feed(body[:size])
+        body = body[size:]
+    splitter.finish()
 
-    assert found == messages
+    assert received == messages
 
 
-def test_end_within_a_message_is_told() -> None:
-    """A stream that breaks off is no whole one."""
-    cutter = GrpcMessageSplitter()
-    cutter.feed(framed([b"abc"])[:-1])
+def test_splitter_rejects_a_truncated_message() -> None:
+    splitter = GrpcMessageSplitter()
+    splitter.feed(framed([b"abc"])[:-1])
 
     with pytest.raises(BrokenFraming):
-        cutter.finish()
+        splitter.finish()
 
 
-@pytest.mark.parametrize("head", [b"\1\0\0\0\1x", b"\0\xff\xff\xff\xffx"])
-def test_what_is_no_message_is_refused(head: bytes) -> None:
-    """Compressed, or larger than any that Talos sends."""
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(b"\1\0\0\0\1x", id="compressed"),
+        pytest.param(b"\0\xff\xff\xff\xffx", id="larger than any Talos message"),
+    ],
+)
+def test_splitter_rejects_an_unsupported_header(data: bytes) -> None:
     with pytest.raises(BrokenFraming):
-        GrpcMessageSplitter().feed(head)
+        GrpcMessageSplitter().feed(data)
 
 
-def test_turns_are_short_until_the_last_stream_ends() -> None:
-    """Streams end in any order; what was set before is back afterwards."""
-    before = sys.getswitchinterval()
-    first, second = short_switch_interval(), short_switch_interval()
+def test_thread_switch_interval_is_restored_after_the_last_stream() -> None:
+    """Streams can finish in any order."""
+    original_interval = sys.getswitchinterval()
+    first = short_switch_interval()
+    second = short_switch_interval()
 
     first.__enter__()
     second.__enter__()
@@ -267,4 +275,4 @@ def test_turns_are_short_until_the_last_stream_ends() -> None:
     second.__exit__(None, None, None)
 
     assert with_two == with_one < 0.001
-    assert sys.getswitchinterval() == before
+    assert sys.getswitchinterval() == original_interval

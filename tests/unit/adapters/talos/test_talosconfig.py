@@ -1,4 +1,4 @@
-"""talosconfig and the addresses of nodes in all their forms, and what is said of one that cannot be used."""
+"""Tests for finding and parsing talosconfig files, and for parsing node addresses."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ def encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def context(**more: Any) -> dict[str, Any]:
+def context(**overrides: Any) -> dict[str, Any]:
     pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
-    return {"endpoints": ["10.0.0.2"], "ca": encoded(pem), "crt": encoded(pem), "key": encoded(KEY), **more}
+    return {"endpoints": ["10.0.0.2"], "ca": encoded(pem), "crt": encoded(pem), "key": encoded(KEY), **overrides}
 
 
 def talosconfig(**contexts: Any) -> str:
@@ -36,57 +36,76 @@ def talosconfig(**contexts: Any) -> str:
     return yaml.safe_dump({"context": current, "contexts": contexts})
 
 
-def test_key_is_written_as_openssl_reads_it() -> None:
-    """Talos writes a header of its own around PKCS#8."""
-    found = parse_talosconfig(talosconfig(prod=context()), origin="x")
+def test_converts_the_key_to_a_pem_label_that_openssl_accepts() -> None:
+    """Talos uses a nonstandard label for PKCS#8 keys."""
+    parsed = parse_talosconfig(talosconfig(prod=context()), origin="x")
 
-    assert found.key_pem.startswith("-----BEGIN PRIVATE KEY-----")
-    assert found.key_pem.rstrip().endswith("-----END PRIVATE KEY-----")
+    assert parsed.key_pem.startswith("-----BEGIN PRIVATE KEY-----")
+    assert parsed.key_pem.rstrip().endswith("-----END PRIVATE KEY-----")
 
 
-def test_named_context_comes_before_the_current_one() -> None:
-    """--context wins."""
+def test_explicit_context_overrides_the_current_context() -> None:
     text = talosconfig(prod=context(), test=context(nodes=["10.1.0.2"]))
 
     assert parse_talosconfig(text, origin="x").name == "prod"
     assert parse_talosconfig(text, origin="x", context="test").nodes == ("10.1.0.2",)
 
 
-def test_only_context_needs_no_name() -> None:
-    """As in files that were put together by hand."""
+def test_selects_the_only_context_by_default() -> None:
+    """Manually written files may not set a current context."""
     text = yaml.safe_dump({"contexts": {"prod": context(endpoints=[], target="10.0.0.9")}})
 
-    found = parse_talosconfig(text, origin="x")
+    parsed = parse_talosconfig(text, origin="x")
 
-    assert (found.name, found.endpoints) == ("prod", ("10.0.0.9",))
+    assert parsed.name == "prod"
+    assert parsed.endpoints == ("10.0.0.9",)
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "message"),
     [
-        ("{", "is not valid YAML"),
-        ("a: 1", "has no contexts"),
-        (talosconfig(prod=context(auth={"siderov1": {"identity": "me@example.org"}})), "uses Omni authentication"),
-        (talosconfig(prod=context(auth={"basic": {"username": "u", "password": "p"}})), "password"),
-        (talosconfig(prod=context(**{"proxy-url": "socks5://x"})), "proxy-url"),
-        (talosconfig(prod=context(key="")), "has no key"),
-        (talosconfig(prod=context(crt="!!!")), "the crt field of context 'prod' is not base64-encoded PEM"),
-        (yaml.safe_dump({"context": "gone", "contexts": {"prod": context()}}), "has no context 'gone'"),
-        (yaml.safe_dump({"contexts": {"a": context(), "b": context()}}), "has no current context"),
+        pytest.param("{", "is not valid YAML", id="invalid YAML"),
+        pytest.param("a: 1", "has no contexts", id="no contexts"),
+        pytest.param(
+            talosconfig(prod=context(auth={"siderov1": {"identity": "me@example.org"}})),
+            "uses Omni authentication",
+            id="Omni",
+        ),
+        pytest.param(
+            talosconfig(prod=context(auth={"basic": {"username": "u", "password": "p"}})),
+            "password",
+            id="basic authentication",
+        ),
+        pytest.param(talosconfig(prod=context(**{"proxy-url": "socks5://x"})), "proxy-url", id="proxy"),
+        pytest.param(talosconfig(prod=context(key="")), "has no key", id="no key"),
+        pytest.param(
+            talosconfig(prod=context(crt="!!!")),
+            "the crt field of context 'prod' is not base64-encoded PEM",
+            id="invalid certificate",
+        ),
+        pytest.param(
+            yaml.safe_dump({"context": "gone", "contexts": {"prod": context()}}),
+            "has no context 'gone'",
+            id="unknown current context",
+        ),
+        pytest.param(
+            yaml.safe_dump({"contexts": {"a": context(), "b": context()}}),
+            "has no current context",
+            id="ambiguous context",
+        ),
     ],
 )
-def test_unusable_file_says_why_and_shows_no_key(text: str, says: str) -> None:
-    """And what to do about it."""
+def test_rejects_an_unusable_file_without_revealing_the_key(text: str, message: str) -> None:
     with pytest.raises(ConfigError) as raised:
         parse_talosconfig(text, origin="x")
 
-    assert says in raised.value.message
+    assert message in raised.value.message
     assert raised.value.next_step
     assert encoded(KEY) not in str(raised.value) + raised.value.next_step
 
 
-def test_places_are_those_of_talosctl(tmp_path: Path) -> None:
-    """TALOSCONFIG alone, then TALOS_HOME or the home directory; a named one before all."""
+def test_searches_the_same_paths_as_talosctl(tmp_path: Path) -> None:
+    """The order is: an explicit path, TALOSCONFIG, and then TALOS_HOME or the home directory."""
     home = tmp_path / "home" / ".talos" / "config"
     other = tmp_path / "other"
     for file in (home, other):
@@ -99,14 +118,14 @@ def test_places_are_those_of_talosctl(tmp_path: Path) -> None:
     assert find_talosconfig({"TALOS_HOME": str(home.parent)}) == home
 
 
-def test_user_without_a_home_directory_has_what_is_mounted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A pod may run as any number, and nobody says what its home is."""
+def test_searches_only_the_in_cluster_path_without_a_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A pod can run with an arbitrary UID that has no passwd entry."""
 
-    def unknown(number: int) -> object:
-        raise KeyError(f"getpwuid(): uid not found: {number}")
+    def getpwuid(uid: int) -> object:
+        raise KeyError(f"getpwuid(): uid not found: {uid}")
 
     monkeypatch.delenv("HOME", raising=False)
-    monkeypatch.setattr(pwd, "getpwuid", unknown)
+    monkeypatch.setattr(pwd, "getpwuid", getpwuid)
 
     with pytest.raises(ConfigError) as raised:
         find_talosconfig({})
@@ -114,8 +133,8 @@ def test_user_without_a_home_directory_has_what_is_mounted(monkeypatch: pytest.M
     assert raised.value.message.endswith(f"(searched: {IN_CLUSTER_FILE})")
 
 
-def test_none_at_all_names_the_places(tmp_path: Path) -> None:
-    """And makes no directory, which Go clients do and fail over."""
+def test_reports_the_searched_path_if_no_file_exists(tmp_path: Path) -> None:
+    """The search must not create a directory. The Go clients try to, and can fail as a result."""
     with pytest.raises(ConfigError) as raised:
         find_talosconfig({"TALOSCONFIG": str(tmp_path / "none")})
 
@@ -123,8 +142,7 @@ def test_none_at_all_names_the_places(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_file_that_cannot_be_read_is_a_config_error(tmp_path: Path) -> None:
-    """A directory in its place, say."""
+def test_reports_a_directory_as_a_config_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError):
         read_talosconfig(tmp_path)
 
@@ -142,23 +160,21 @@ def test_file_that_cannot_be_read_is_a_config_error(tmp_path: Path) -> None:
         ("2001:db8::2", "2001:db8::2", 50000),
         ("talos://2001:db8::2", "2001:db8::2", 50000),
         ("[2001:db8::2]:50001", "2001:db8::2", 50001),
-        ("https://10.0.0.3:2379", "10.0.0.3", 50000),
+        pytest.param("https://10.0.0.3:2379", "10.0.0.3", 50000, id="etcd client URL maps to the Talos API port"),
     ],
 )
-def test_forms_of_an_address(text: str, host: str, port: int) -> None:
-    """The last one is a client URL of etcd: the node's API is beside it."""
-    found = parse_address(text)
+def test_parses_an_address(text: str, host: str, port: int) -> None:
+    address = parse_address(text)
 
-    assert (found.host, found.port) == (host, port)
+    assert address.host == host
+    assert address.port == port
 
 
 @pytest.mark.parametrize("text", ["", "://", "10.0.0.2:port", "user@10.0.0.2", "10.0.0.2/path", "[::1"])
-def test_what_is_no_address(text: str) -> None:
-    """Said with an example of what is."""
+def test_rejects_an_invalid_address(text: str) -> None:
     with pytest.raises(ConfigError):
         parse_address(text)
 
 
-def test_address_is_shown_as_it_can_be_typed() -> None:
-    """IPv6 in brackets."""
+def test_formats_an_ipv6_address_with_brackets() -> None:
     assert str(parse_address("2001:db8::2")) == "[2001:db8::2]:50000"
