@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import json
 import traceback
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
+from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
+from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.stores.azure import AzureObjectStore, retries
 from etcd_dr.config.stores import AzureSection
 from etcd_dr.errors import (
@@ -27,12 +29,14 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.operator.logs import library_logs_as_events
-from fakes.blob_service import MODIFIED, Response, failure, listing, serve_blobs, success, xml
+from fakes.blob_service import MODIFIED, BlobService, Response, failure, listing, serve_blobs, success, xml
 from fakes.clock import MORNING
 from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from fakes.loopback import closed_port, listening, server_tls
 from real.slow_machine import LONG_STORE_TIMEOUTS
+
+OpenStore = Callable[..., AzureObjectStore]
 
 SIGNATURE = "c2VjcmV0"
 BLOCK_BYTES = 64 * 1024
@@ -41,31 +45,31 @@ TOKEN = {"access_token": "entra-token", "expires_in": 3600, "expires_on": 4_000_
 
 
 @pytest.fixture(autouse=True)
-def no_retry_delays(monkeypatch):
+def no_retry_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retries, "_DELAYS_SECONDS", (0,))
 
 
 @pytest.fixture
-def service():
+def service() -> Iterator[BlobService]:
     with serve_blobs() as service:
         yield service
 
 
 @pytest.fixture
-def tls_files(tmp_path):
+def tls_files(tmp_path: Path) -> TlsFiles:
     now = datetime.now(UTC)
     authority = LocalAuthority(tmp_path, valid_from=now - timedelta(days=1), valid_until=now + timedelta(days=1))
     return authority.issue("server")
 
 
 @pytest.fixture
-def tls_service(tls_files):
+def tls_service(tls_files: TlsFiles) -> Iterator[BlobService]:
     with serve_blobs(server_tls(tls_files, "http/1.1")) as service:
         yield service
 
 
 @pytest.fixture
-def open_store(service, tmp_path):
+def open_store(service: BlobService, tmp_path: Path) -> Iterator[OpenStore]:
     token_file = tmp_path / "sas-token"
     token_file.write_text(f"sp=rwdl&se=2026-01-31&sig={SIGNATURE}")
     defaults = {"container": "backups", "account": "prod", "endpoint": service.endpoint, "sas_token_file": token_file}
@@ -80,12 +84,12 @@ def open_store(service, tmp_path):
 
 
 @pytest.fixture
-def identity_store(open_store, tls_service, tls_files):
+def identity_store(open_store: OpenStore, tls_service: BlobService, tls_files: TlsFiles) -> AzureObjectStore:
     return open_store(endpoint=tls_service.endpoint, ca_file=tls_files.ca, sas_token_file=None)
 
 
 @pytest.fixture
-def entra(tls_files, tmp_path, monkeypatch):
+def entra(tls_files: TlsFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BlobService]:
     """Configure workload identity with a token endpoint on loopback."""
     (tmp_path / "federated-token").write_text("service-account-token")
     with serve_blobs(server_tls(tls_files, "http/1.1")) as entra:
@@ -98,7 +102,7 @@ def entra(tls_files, tmp_path, monkeypatch):
         yield entra
 
 
-def blob_entry(name, properties=f"<Last-Modified>{MODIFIED}</Last-Modified>"):
+def blob_entry(name: str, properties: str = f"<Last-Modified>{MODIFIED}</Last-Modified>") -> str:
     common = "<Content-Length>0</Content-Length><BlobType>BlockBlob</BlobType>"
     return f"<Blob><Name>{name}</Name><Properties>{common}{properties}</Properties></Blob>"
 
@@ -118,7 +122,9 @@ def blob_entry(name, properties=f"<Last-Modified>{MODIFIED}</Last-Modified>"):
         (503, "ServerBusy", StoreUnreachable, "Try again"),
     ],
 )
-def test_translates_service_errors(service, open_store, status, code, error_type, advice):
+def test_translates_service_errors(
+    service: BlobService, open_store: OpenStore, status: int, code: str, error_type: type[StoreError], advice: str
+) -> None:
     service.responses = [failure(status, code)]
 
     with pytest.raises(StoreError) as raised:
@@ -130,7 +136,9 @@ def test_translates_service_errors(service, open_store, status, code, error_type
 
 
 @pytest.mark.parametrize("status", [200, 302, 404, 407])
-def test_other_web_server_is_not_mistaken_for_an_empty_store(service, open_store, status):
+def test_other_web_server_is_not_mistaken_for_an_empty_store(
+    service: BlobService, open_store: OpenStore, status: int
+) -> None:
     service.responses = [Response(status, {"Content-Type": "text/xml", "Location": "/login"}, b"<html></html>")]
     store = open_store()
 
@@ -142,14 +150,14 @@ def test_other_web_server_is_not_mistaken_for_an_empty_store(service, open_store
         store.get("data", limit_bytes=10)
 
 
-def test_connection_error_does_not_reveal_the_signature(open_store):
+def test_connection_error_does_not_reveal_the_signature(open_store: OpenStore) -> None:
     with closed_port() as port, pytest.raises(StoreUnreachable, match="Connection refused") as raised:
         open_store(endpoint=f"http://127.0.0.1:{port}").head("data")
 
     assert SIGNATURE not in "".join(traceback.format_exception(raised.value)) + raised.value.next_step
 
 
-def test_calls_get_two_attempts_until_an_outage_ends(service, open_store):
+def test_calls_get_two_attempts_until_an_outage_ends(service: BlobService, open_store: OpenStore) -> None:
     store = open_store()
     attempts = []
 
@@ -163,7 +171,9 @@ def test_calls_get_two_attempts_until_an_outage_ends(service, open_store):
     assert attempts == [5, 2, 1, 5]
 
 
-def test_call_timeout_ends_the_retries(service, open_store, monkeypatch):
+def test_call_timeout_ends_the_retries(
+    service: BlobService, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(retries, "_DELAYS_SECONDS", (0, 601))
     service.responses = [failure(503, "ServerBusy")]
 
@@ -173,7 +183,7 @@ def test_call_timeout_ends_the_retries(service, open_store, monkeypatch):
     assert len(service.requests) == 2
 
 
-def test_call_timeout_applies_to_a_server_that_never_responds(open_store):
+def test_call_timeout_applies_to_a_server_that_never_responds(open_store: OpenStore) -> None:
     def read_until_closed(connection):
         while connection.recv(4096):
             pass
@@ -184,7 +194,9 @@ def test_call_timeout_applies_to_a_server_that_never_responds(open_store):
             store.head("data")
 
 
-def test_transfer_retries_beyond_call_timeout_until_it_is_canceled(service, open_store, monkeypatch):
+def test_transfer_retries_beyond_call_timeout_until_it_is_canceled(
+    service: BlobService, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(retries, "_DELAYS_SECONDS", (3600,))
     service.responses = [failure(503, "ServerBusy")]
     cancellation = CancellationSwitch()
@@ -200,7 +212,9 @@ def test_transfer_retries_beyond_call_timeout_until_it_is_canceled(service, open
     assert [request.method for request in service.requests] == ["PUT", "HEAD"]
 
 
-def test_fail_fast_does_not_wait_for_an_endpoint_that_never_connected(open_store, monkeypatch):
+def test_fail_fast_does_not_wait_for_an_endpoint_that_never_connected(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(retries, "_DELAYS_SECONDS", (4,))
     context = replace(fake_context(), fail_fast=True)
 
@@ -210,7 +224,7 @@ def test_fail_fast_does_not_wait_for_an_endpoint_that_never_connected(open_store
     assert context.events.names == []
 
 
-def test_upload_with_a_failed_block_cannot_be_committed(service, open_store):
+def test_upload_with_a_failed_block_cannot_be_committed(service: BlobService, open_store: OpenStore) -> None:
     service.responses = [success(201), failure(400, "Md5Mismatch"), success(201)]
     upload = open_store(block_size_bytes=BLOCK_BYTES).begin_upload("data")
     upload.write(bytes(2 * BLOCK_BYTES))
@@ -224,7 +238,9 @@ def test_upload_with_a_failed_block_cannot_be_committed(service, open_store):
     assert not any("blocklist" in request.path for request in service.requests)
 
 
-def test_immutable_version_is_deleted_only_after_its_policy_expires(service, open_store):
+def test_immutable_version_is_deleted_only_after_its_policy_expires(
+    service: BlobService, open_store: OpenStore
+) -> None:
     until = MORNING.replace(microsecond=0) + timedelta(days=1)
     properties = success(headers={"x-ms-immutability-policy-until-date": format_datetime(until, usegmt=True)})
     service.responses = [properties, properties, properties, success(202)]
@@ -249,7 +265,9 @@ def test_immutable_version_is_deleted_only_after_its_policy_expires(service, ope
         [success(), failure(409, "BlobImmutableDueToLegalHold")],
     ],
 )
-def test_holds_and_container_policies_are_locks_without_an_end_date(service, open_store, responses):
+def test_holds_and_container_policies_are_locks_without_an_end_date(
+    service: BlobService, open_store: OpenStore, responses: list[Response]
+) -> None:
     service.responses = list(responses)
 
     with pytest.raises(ObjectLocked) as raised:
@@ -258,7 +276,7 @@ def test_holds_and_container_policies_are_locks_without_an_end_date(service, ope
     assert raised.value.until is None
 
 
-def test_creating_an_existing_immutable_blob_is_a_conflict(service, open_store):
+def test_creating_an_existing_immutable_blob_is_a_conflict(service: BlobService, open_store: OpenStore) -> None:
     service.responses = [failure(409, "BlobImmutableDueToPolicy"), success()]
 
     with pytest.raises(ObjectExists):
@@ -273,7 +291,9 @@ def test_creating_an_existing_immutable_blob_is_a_conflict(service, open_store):
         ("x-ms-immutable-storage-with-versioning-enabled", False),
     ],
 )
-def test_detects_an_immutable_container(service, open_store, header, has_advice):
+def test_detects_an_immutable_container(
+    service: BlobService, open_store: OpenStore, header: str, has_advice: bool
+) -> None:
     properties = success(headers={header: "true"})
     locked = failure(409, "BlobImmutableDueToPolicy")
     service.responses = [properties, success(201), locked, success(), locked, properties]
@@ -286,33 +306,39 @@ def test_detects_an_immutable_container(service, open_store, header, has_advice)
     assert bool(store.advice()) is has_advice
 
 
-def test_listing_follows_the_marker_of_an_empty_page(service, open_store):
+def test_listing_follows_the_marker_of_an_empty_page(service: BlobService, open_store: OpenStore) -> None:
     service.responses = [listing(blob_entry("a"), next_marker="2"), listing(next_marker="3"), listing(blob_entry("b"))]
 
     assert [entry.key for entry in open_store().list("")] == ["a", "b"]
 
 
-def test_unfinished_upload_needs_only_a_creation_time(service, open_store):
+def test_unfinished_upload_needs_only_a_creation_time(service: BlobService, open_store: OpenStore) -> None:
     entries = blob_entry("dated", f"<Creation-Time>{MODIFIED}</Creation-Time>") + blob_entry("undated", "")
     service.responses = [listing(entries), failure(404, "BlobNotFound")]
 
     (upload,) = open_store().unfinished_uploads("")
 
-    assert (upload.key, upload.started_at) == ("dated", datetime(2026, 9, 1, 8, tzinfo=UTC))
+    assert upload.key == "dated"
+    assert upload.started_at == datetime(2026, 9, 1, 8, tzinfo=UTC)
 
 
 @pytest.mark.parametrize(("no_proxy", "is_proxied"), [("other.example", True), ("127.0.0.0/8", False)])
-def test_follows_the_proxy_variables(service, open_store, monkeypatch, no_proxy, is_proxied):
+def test_follows_the_proxy_variables(
+    service: BlobService, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch, no_proxy: str, is_proxied: bool
+) -> None:
     with serve_blobs() as proxy:
         monkeypatch.setenv("http_proxy", proxy.endpoint)
         monkeypatch.setenv("no_proxy", no_proxy)
 
         open_store().head("data")
 
-    assert (bool(proxy.requests), bool(service.requests)) == (is_proxied, not is_proxied)
+    assert bool(proxy.requests) == is_proxied
+    assert bool(service.requests) == (not is_proxied)
 
 
-def test_private_ca_must_be_configured_or_trusted_by_the_system(open_store, tls_service, tls_files, monkeypatch):
+def test_private_ca_must_be_configured_or_trusted_by_the_system(
+    open_store: OpenStore, tls_service: BlobService, tls_files: TlsFiles, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.delenv("REQUESTS_CA_BUNDLE", raising=False)
 
     with pytest.raises(StoreMisconfigured) as raised:
@@ -325,12 +351,14 @@ def test_private_ca_must_be_configured_or_trusted_by_the_system(open_store, tls_
     assert len(tls_service.requests) == 2
 
 
-def test_presign_never_hands_out_the_configured_sas_token(open_store):
+def test_presign_never_hands_out_the_configured_sas_token(open_store: OpenStore) -> None:
     with pytest.raises(StoreError, match="SAS token"):
         open_store().presign("data", seconds=60)
 
 
-def test_workload_identity_exchanges_its_token_once(entra, identity_store, tls_service):
+def test_workload_identity_exchanges_its_token_once(
+    entra: BlobService, identity_store: AzureObjectStore, tls_service: BlobService
+) -> None:
     identity_store.head("a")
     identity_store.head("b")
 
@@ -339,7 +367,9 @@ def test_workload_identity_exchanges_its_token_once(entra, identity_store, tls_s
     assert {request.headers["Authorization"] for request in tls_service.requests} == {"Bearer entra-token"}
 
 
-def test_managed_identity_requests_its_token_without_the_proxy(service, identity_store, tls_service, monkeypatch):
+def test_managed_identity_requests_its_token_without_the_proxy(
+    service: BlobService, identity_store: AzureObjectStore, tls_service: BlobService, monkeypatch: pytest.MonkeyPatch
+) -> None:
     service.responses = [Response(200, JSON, json.dumps(TOKEN).encode())]
     monkeypatch.setenv("AZURE_TOKEN_CREDENTIALS", "ManagedIdentityCredential")
     monkeypatch.setenv("AZURE_POD_IDENTITY_AUTHORITY_HOST", service.endpoint)
@@ -355,7 +385,9 @@ def test_managed_identity_requests_its_token_without_the_proxy(service, identity
     assert tls_service.requests[0].headers["Authorization"] == "Bearer entra-token"
 
 
-def test_rejected_identity_is_explained_without_library_logs(entra, identity_store):
+def test_rejected_identity_is_explained_without_library_logs(
+    entra: BlobService, identity_store: AzureObjectStore
+) -> None:
     rejection = {"error": "invalid_client", "error_description": "AADSTS70021: No matching federated identity"}
     entra.responses = [Response(400, JSON, json.dumps(rejection).encode())]
 
@@ -366,7 +398,9 @@ def test_rejected_identity_is_explained_without_library_logs(entra, identity_sto
     assert events.names == []
 
 
-def test_identity_presigns_one_blob_with_a_user_delegation_key(entra, identity_store, tls_service, tls_files):
+def test_identity_presigns_one_blob_with_a_user_delegation_key(
+    entra: BlobService, identity_store: AzureObjectStore, tls_service: BlobService, tls_files: TlsFiles
+) -> None:
     tls_service.responses = [
         xml(
             "<UserDelegationKey><SignedOid>identity</SignedOid><SignedTid>tenant</SignedTid>"
@@ -385,7 +419,9 @@ def test_identity_presigns_one_blob_with_a_user_delegation_key(entra, identity_s
     assert presigned.ca_bundle == tls_files.ca.read_text()
 
 
-def test_denied_delegation_names_the_missing_role(entra, identity_store, tls_service):
+def test_denied_delegation_names_the_missing_role(
+    entra: BlobService, identity_store: AzureObjectStore, tls_service: BlobService
+) -> None:
     tls_service.responses = [failure(403, "AuthorizationPermissionMismatch")]
 
     with pytest.raises(StoreDenied) as raised:

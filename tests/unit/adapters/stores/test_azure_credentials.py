@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from etcd_dr.adapters.stores.azure.credentials import AccountAccess, select_access
@@ -13,7 +15,7 @@ KEY = "c2VjcmV0"
 ENDPOINT = "https://prod.blob.core.windows.net"
 
 
-def select(events=None, **settings) -> AccountAccess:
+def select(events: RecordingEvents | None = None, **settings: object) -> AccountAccess:
     return select_access(AzureSection(container="backups", **settings), events or RecordingEvents())()
 
 
@@ -27,7 +29,9 @@ def select(events=None, **settings) -> AccountAccess:
         ("AZURE_STORAGE_CONNECTION_STRING", f"BlobEndpoint={ENDPOINT}/;SharedAccessSignature=sig=x", "", "sig=x"),
     ],
 )
-def test_reads_the_standard_variables(monkeypatch, variable, value, key, sas_token):
+def test_reads_the_standard_variables(
+    monkeypatch: pytest.MonkeyPatch, variable: str, value: str, key: str, sas_token: str
+) -> None:
     monkeypatch.setenv("AZURE_STORAGE_ACCOUNT", "prod")
     monkeypatch.setenv(variable, value)
 
@@ -35,26 +39,29 @@ def test_reads_the_standard_variables(monkeypatch, variable, value, key, sas_tok
 
 
 @pytest.mark.parametrize("settings", [{"account": "prod"}, {"endpoint": ENDPOINT}])
-def test_ignores_variables_for_another_account(monkeypatch, settings):
+def test_ignores_variables_for_another_account(monkeypatch: pytest.MonkeyPatch, settings: dict[str, str]) -> None:
     monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", f"AccountName=other;AccountKey={KEY}")
     monkeypatch.setenv("AZURE_STORAGE_ACCOUNT", "other")
     monkeypatch.setenv("AZURE_STORAGE_KEY", KEY)
 
     access = select(**settings)
 
-    assert (access.account, access.endpoint, access.uses_identity) == ("prod", ENDPOINT, True)
+    assert access.account == "prod"
+    assert access.endpoint == ENDPOINT
+    assert access.uses_identity is True
 
 
-def test_file_takes_precedence_over_variables(monkeypatch, tmp_path):
+def test_file_takes_precedence_over_variables(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", "not even valid")
     (tmp_path / "secret").write_text(f"AccountName=prod;AccountKey={KEY};EndpointSuffix=core.chinacloudapi.cn")
 
     access = select(connection_string_file=tmp_path / "secret")
 
-    assert (access.endpoint, access.key) == ("https://prod.blob.core.chinacloudapi.cn", KEY)
+    assert access.endpoint == "https://prod.blob.core.chinacloudapi.cn"
+    assert access.key == KEY
 
 
-def test_variables_replace_a_missing_file_of_the_same_account(monkeypatch, tmp_path):
+def test_variables_replace_a_missing_file_of_the_same_account(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("AZURE_STORAGE_KEY", KEY)
     events = RecordingEvents()
 
@@ -65,7 +72,9 @@ def test_variables_replace_a_missing_file_of_the_same_account(monkeypatch, tmp_p
 
 
 @pytest.mark.parametrize("account", ["prod", None])
-def test_variables_do_not_replace_a_missing_file_of_another_or_unknown_account(monkeypatch, tmp_path, account):
+def test_variables_do_not_replace_a_missing_file_of_another_or_unknown_account(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, account: str | None
+) -> None:
     monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", f"AccountName=other;AccountKey={KEY}")
 
     with pytest.raises(ConfigError, match="cannot read"):
@@ -83,7 +92,9 @@ def test_variables_do_not_replace_a_missing_file_of_another_or_unknown_account(m
         ("connection_string_file", f"AccountName=other;AccountKey={KEY}", "for the account other"),
     ],
 )
-def test_rejects_invalid_files_without_showing_the_secret(tmp_path, setting, content, message):
+def test_rejects_invalid_files_without_showing_the_secret(
+    tmp_path: Path, setting: str, content: str, message: str
+) -> None:
     (tmp_path / "secret").write_text(content)
 
     with pytest.raises(ConfigError, match=message) as raised:
@@ -92,11 +103,11 @@ def test_rejects_invalid_files_without_showing_the_secret(tmp_path, setting, con
     assert KEY not in f"{raised.value} {raised.value.next_step}"
 
 
-def test_requires_an_account():
+def test_requires_an_account() -> None:
     with pytest.raises(ConfigError, match="account is not specified"):
         select()
 
 
-def test_identity_requires_https():
+def test_identity_requires_https() -> None:
     with pytest.raises(ConfigError, match="HTTPS"):
         select(endpoint="http://127.0.0.1/prod")

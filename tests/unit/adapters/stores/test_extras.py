@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -18,7 +19,7 @@ main()
 
 
 @pytest.fixture
-def virtual_environment(tmp_path, monkeypatch):
+def virtual_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     directory = tmp_path / "etcd-dr"
     directory.mkdir()
     monkeypatch.setattr(sys, "prefix", str(directory))
@@ -26,14 +27,14 @@ def virtual_environment(tmp_path, monkeypatch):
     return directory
 
 
-def suggested_command():
+def suggested_command() -> str:
     with pytest.raises(ConfigError) as raised, requires_extra("azure", store="offsite"):
         raise ModuleNotFoundError("azure")
     return raised.value.next_step.splitlines()[-1].strip()
 
 
 @pytest.mark.parametrize(("url", "extra"), [("az://backups?account=company", "azure"), ("gs://backups", "gcs")])
-def test_command_without_the_sdk_names_the_extra_to_install(url, extra):
+def test_command_without_the_sdk_names_the_extra_to_install(url: str, extra: str) -> None:
     command = [sys.executable, "-c", CLI_WITHOUT_SDKS, "snapshot", "list", "--store", url]
 
     result = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -43,17 +44,19 @@ def test_command_without_the_sdk_names_the_extra_to_install(url, extra):
     assert "Traceback" not in result.stderr
 
 
-def test_virtual_environment_uses_its_own_pip(virtual_environment):
+def test_virtual_environment_uses_its_own_pip(virtual_environment: Path) -> None:
     assert suggested_command() == f"{virtual_environment}/bin/python -m pip install 'etcd-dr[azure]'"
 
 
-def test_read_only_virtual_environment_requires_sudo(virtual_environment, monkeypatch):
+def test_read_only_virtual_environment_requires_sudo(
+    virtual_environment: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(os, "access", lambda _path, _mode: False)
 
     assert suggested_command().startswith(f"sudo {virtual_environment}/bin/python ")
 
 
-def test_pipx_installation_uses_pipx(virtual_environment):
+def test_pipx_installation_uses_pipx(virtual_environment: Path) -> None:
     (virtual_environment / "pipx_metadata.json").write_text("{}")
 
     assert suggested_command() == "pipx runpip etcd-dr install 'etcd-dr[azure]'"

@@ -4,9 +4,11 @@ import base64
 import gzip
 import json
 import socket
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from datetime import UTC, datetime
+from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
@@ -24,12 +26,15 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     StoreUnreachable,
 )
+from etcd_dr.ports.context import Context
 from fakes.context import fake_context
 from fakes.etcd_section import authority_in
-from fakes.gcs import disconnect, error_response, json_response, scripted_endpoint
+from fakes.gcs import Handler, ScriptedEndpoint, disconnect, error_response, json_response, scripted_endpoint
 from fakes.loopback import closed_port, server_tls
 from real.peers.gcs_server import SERVICE_ACCOUNT, issue_token, reply_json, write_service_account
 from real.slow_machine import LONG_STORE_TIMEOUTS
+
+OpenStore = Callable[..., GcsObjectStore]
 
 OBJECT = {
     "kind": "storage#object",
@@ -42,16 +47,16 @@ EMPTY_LISTING = json_response({"kind": "storage#objects"})
 FUTURE = "2100-01-01T00:00:00.000Z"
 
 
-def bucket_response(**fields):
+def bucket_response(**fields: object) -> Handler:
     return json_response({"kind": "storage#bucket", "name": "backups", **fields})
 
 
-def last_token(endpoint):
+def last_token(endpoint: ScriptedEndpoint) -> str:
     return endpoint.requests[-1].headers["Authorization"].removeprefix("Bearer ")
 
 
 @pytest.fixture(autouse=True)
-def loopback_only(monkeypatch):
+def loopback_only(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Block any connection to another host, and fail the test even if the SDK ignores the error."""
     resolve = socket.getaddrinfo
     other_hosts = []
@@ -71,29 +76,31 @@ def loopback_only(monkeypatch):
 
 
 @pytest.fixture
-def storage():
+def storage() -> Iterator[ScriptedEndpoint]:
     with scripted_endpoint(json_response(OBJECT)) as endpoint:
         yield endpoint
 
 
 @pytest.fixture
-def token_service():
+def token_service() -> Iterator[ScriptedEndpoint]:
     with scripted_endpoint(issue_token) as endpoint:
         yield endpoint
 
 
 @pytest.fixture
-def key_file(tmp_path, token_service):
+def key_file(tmp_path: Path, token_service: ScriptedEndpoint) -> Path:
     return write_service_account(tmp_path / "key.json", token_uri=token_service.url)
 
 
 @pytest.fixture
-def context():
+def context() -> Context:
     return fake_context()
 
 
 @pytest.fixture
-def open_store(storage, key_file, context, monkeypatch):
+def open_store(
+    storage: ScriptedEndpoint, key_file: Path, context: Context, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[OpenStore]:
     monkeypatch.setattr(client, "_MAX_DELAY_SECONDS", 0.01)
     defaults = {"bucket": "backups", "endpoint": storage.url, "credentials_file": key_file, **LONG_STORE_TIMEOUTS}
     with ExitStack() as stack:
@@ -107,7 +114,7 @@ def open_store(storage, key_file, context, monkeypatch):
 
 
 @pytest.fixture
-def workload_identity(monkeypatch):
+def workload_identity(monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, object]]:
     """Point the default credential chain at a mock metadata server, and yield the account that it reports."""
     account = {"email": SERVICE_ACCOUNT, "scopes": []}
 
@@ -129,13 +136,15 @@ def workload_identity(monkeypatch):
 
 
 @pytest.fixture
-def iam_service(monkeypatch):
+def iam_service(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedEndpoint]:
     with scripted_endpoint(json_response({"signedBlob": base64.b64encode(b"signature").decode()})) as endpoint:
         monkeypatch.setattr("google.auth.iam._IAM_SIGN_ENDPOINT", endpoint.url + "/{}:signBlob")
         yield endpoint
 
 
-def test_construction_makes_no_request(open_store, storage, token_service, monkeypatch):
+def test_construction_makes_no_request(
+    open_store: OpenStore, storage: ScriptedEndpoint, token_service: ScriptedEndpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("google.auth.default", lambda **_: pytest.fail("the default credential chain was used"))
 
     open_store()
@@ -144,7 +153,9 @@ def test_construction_makes_no_request(open_store, storage, token_service, monke
     assert storage.requests == token_service.requests == []
 
 
-def test_reuses_the_token_and_makes_no_background_requests(open_store, storage, token_service):
+def test_reuses_the_token_and_makes_no_background_requests(
+    open_store: OpenStore, storage: ScriptedEndpoint, token_service: ScriptedEndpoint
+) -> None:
     store = open_store()
 
     for _ in range(3):
@@ -156,8 +167,13 @@ def test_reuses_the_token_and_makes_no_background_requests(open_store, storage, 
 
 @pytest.mark.parametrize("source", ["setting", "variable"])
 def test_reloads_a_rotated_key_and_ignores_a_damaged_one(
-    source, open_store, storage, key_file, token_service, monkeypatch
-):
+    source: str,
+    open_store: OpenStore,
+    storage: ScriptedEndpoint,
+    key_file: Path,
+    token_service: ScriptedEndpoint,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     if source == "variable":
         monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(key_file))
     store = open_store(credentials_file=key_file if source == "setting" else None)
@@ -172,7 +188,9 @@ def test_reloads_a_rotated_key_and_ignores_a_damaged_one(
     assert tokens == [f"Bearer {SERVICE_ACCOUNT}", "Bearer new@example.com", "Bearer new@example.com"]
 
 
-def test_uses_the_variable_if_the_configured_file_is_missing(open_store, storage, key_file, context, monkeypatch):
+def test_uses_the_variable_if_the_configured_file_is_missing(
+    open_store: OpenStore, storage: ScriptedEndpoint, key_file: Path, context: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(key_file))
 
     open_store(credentials_file=key_file.with_name("missing")).head("data")
@@ -191,7 +209,7 @@ def test_uses_the_variable_if_the_configured_file_is_missing(open_store, storage
         '{"type": "service_account", "client_email": "a", "token_uri": "b", "private_key": "hunter2"}',
     ],
 )
-def test_rejects_an_invalid_key_file_without_quoting_it(content, open_store, key_file):
+def test_rejects_an_invalid_key_file_without_quoting_it(content: str, open_store: OpenStore, key_file: Path) -> None:
     key_file.write_text(content)
 
     with pytest.raises(ConfigError) as raised:
@@ -200,7 +218,9 @@ def test_rejects_an_invalid_key_file_without_quoting_it(content, open_store, key
     assert "hunter2" not in f"{raised.value} {raised.value.next_step}"
 
 
-def test_does_not_print_a_key_that_was_set_instead_of_a_path(open_store, key_file, monkeypatch):
+def test_does_not_print_a_key_that_was_set_instead_of_a_path(
+    open_store: OpenStore, key_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", key_file.read_text())
 
     with pytest.raises(ConfigError) as raised:
@@ -209,7 +229,9 @@ def test_does_not_print_a_key_that_was_set_instead_of_a_path(open_store, key_fil
     assert "PRIVATE KEY" not in f"{raised.value} {raised.value.next_step}"
 
 
-def test_exchanges_a_kubernetes_token_with_identity_federation(open_store, storage, key_file, token_service, tmp_path):
+def test_exchanges_a_kubernetes_token_with_identity_federation(
+    open_store: OpenStore, storage: ScriptedEndpoint, key_file: Path, token_service: ScriptedEndpoint, tmp_path: Path
+) -> None:
     (tmp_path / "token").write_text("projected-token")
     configuration = {
         "type": "external_account",
@@ -226,7 +248,9 @@ def test_exchanges_a_kubernetes_token_with_identity_federation(open_store, stora
     assert last_token(storage) == "federated-token"
 
 
-def test_workload_identity_bypasses_the_proxy(open_store, workload_identity, monkeypatch):
+def test_workload_identity_bypasses_the_proxy(
+    open_store: OpenStore, workload_identity: dict[str, object], monkeypatch: pytest.MonkeyPatch
+) -> None:
     with scripted_endpoint(json_response(OBJECT)) as proxy:
         monkeypatch.setenv("HTTP_PROXY", proxy.url)
 
@@ -236,7 +260,9 @@ def test_workload_identity_bypasses_the_proxy(open_store, workload_identity, mon
     assert last_token(proxy) == "workload-token"
 
 
-def test_reports_missing_default_credentials(open_store, workload_identity, monkeypatch):
+def test_reports_missing_default_credentials(
+    open_store: OpenStore, workload_identity: dict[str, object], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("google.auth.compute_engine._metadata._NO_GCE_CHECK", True)
 
     with pytest.raises(StoreDenied, match="no usable"):
@@ -244,7 +270,9 @@ def test_reports_missing_default_credentials(open_store, workload_identity, monk
 
 
 @pytest.mark.parametrize("scheme", ["http://", ""])
-def test_emulator_variable_selects_the_endpoint_and_anonymous_access(scheme, open_store, storage, monkeypatch):
+def test_emulator_variable_selects_the_endpoint_and_anonymous_access(
+    scheme: str, open_store: OpenStore, storage: ScriptedEndpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("STORAGE_EMULATOR_HOST", scheme + urlsplit(storage.url).netloc)
 
     open_store(endpoint=None, credentials_file=None).head("data")
@@ -252,16 +280,19 @@ def test_emulator_variable_selects_the_endpoint_and_anonymous_access(scheme, ope
     assert "Authorization" not in storage.requests[0].headers
 
 
-def test_signs_urls_locally_with_a_key_file(open_store, token_service):
+def test_signs_urls_locally_with_a_key_file(open_store: OpenStore, token_service: ScriptedEndpoint) -> None:
     url = urlsplit(open_store().presign("data", seconds=600).url)
 
     query = dict(parse_qsl(url.query))
-    assert (url.path, query["X-Goog-Expires"]) == ("/backups/data", "600")
+    assert url.path == "/backups/data"
+    assert query["X-Goog-Expires"] == "600"
     assert query["X-Goog-Credential"].startswith(SERVICE_ACCOUNT)
     assert token_service.requests == []
 
 
-def test_signs_urls_through_iam_with_workload_identity(open_store, workload_identity, iam_service):
+def test_signs_urls_through_iam_with_workload_identity(
+    open_store: OpenStore, workload_identity: dict[str, object], iam_service: ScriptedEndpoint
+) -> None:
     presigned = open_store(credentials_file=None).presign("data", seconds=600)
 
     assert presigned.url.endswith(f"X-Goog-Signature={b'signature'.hex()}")
@@ -269,7 +300,9 @@ def test_signs_urls_through_iam_with_workload_identity(open_store, workload_iden
     assert last_token(iam_service) == "workload-token"
 
 
-def test_reports_the_role_that_signing_requires(open_store, workload_identity, iam_service):
+def test_reports_the_role_that_signing_requires(
+    open_store: OpenStore, workload_identity: dict[str, object], iam_service: ScriptedEndpoint
+) -> None:
     iam_service.default = error_response(403)
 
     with pytest.raises(StoreDenied) as raised:
@@ -278,14 +311,18 @@ def test_reports_the_role_that_signing_requires(open_store, workload_identity, i
     assert "roles/iam.serviceAccountTokenCreator" in raised.value.next_step
 
 
-def test_cannot_sign_urls_without_a_service_account(open_store, workload_identity, iam_service):
+def test_cannot_sign_urls_without_a_service_account(
+    open_store: OpenStore, workload_identity: dict[str, object], iam_service: ScriptedEndpoint
+) -> None:
     workload_identity["email"] = "project.svc.id.goog"
 
     with pytest.raises(StoreError, match="IAM service account"):
         open_store(credentials_file=None).presign("data", seconds=600)
 
 
-def test_uses_the_proxy_for_tokens_and_objects_unless_excluded(open_store, storage, token_service, monkeypatch):
+def test_uses_the_proxy_for_tokens_and_objects_unless_excluded(
+    open_store: OpenStore, storage: ScriptedEndpoint, token_service: ScriptedEndpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with scripted_endpoint(json_response(OBJECT)) as proxy:
         proxy.script = [issue_token]
         monkeypatch.setenv("HTTP_PROXY", proxy.url)
@@ -297,7 +334,9 @@ def test_uses_the_proxy_for_tokens_and_objects_unless_excluded(open_store, stora
     assert len(storage.requests) == len(token_service.requests) == 1
 
 
-def test_reports_a_rejected_tunnel_without_the_proxy_password(open_store, storage, monkeypatch):
+def test_reports_a_rejected_tunnel_without_the_proxy_password(
+    open_store: OpenStore, storage: ScriptedEndpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("fakes.loopback.Http.do_CONNECT", lambda request: request.reply(407, {}, b""), raising=False)
     monkeypatch.setenv("HTTPS_PROXY", storage.url.replace("//", "//user:hunter2@"))
 
@@ -307,7 +346,9 @@ def test_reports_a_rejected_tunnel_without_the_proxy_password(open_store, storag
     assert "hunter2" not in str(raised.value)
 
 
-def test_trusts_a_private_ca_only_if_it_is_configured(open_store, tmp_path, monkeypatch):
+def test_trusts_a_private_ca_only_if_it_is_configured(
+    open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     files = authority_in(tmp_path / "pki").issue("storage")
 
     with scripted_endpoint(json_response(OBJECT), tls=server_tls(files)) as server:
@@ -320,7 +361,9 @@ def test_trusts_a_private_ca_only_if_it_is_configured(open_store, tmp_path, monk
         assert open_store(endpoint=server.url).head("data").size_bytes == 4
 
 
-def test_retries_transient_failures_and_reports_the_wait(open_store, storage, token_service, context):
+def test_retries_transient_failures_and_reports_the_wait(
+    open_store: OpenStore, storage: ScriptedEndpoint, token_service: ScriptedEndpoint, context: Context
+) -> None:
     token_service.script = [disconnect]
     storage.script = [error_response(503), disconnect, error_response(429)]
 
@@ -328,19 +371,21 @@ def test_retries_transient_failures_and_reports_the_wait(open_store, storage, to
     assert context.events.names == ["store.waits"]
 
 
-def test_call_timeout_ends_a_request_that_gets_no_response(open_store, storage):
+def test_call_timeout_ends_a_request_that_gets_no_response(open_store: OpenStore, storage: ScriptedEndpoint) -> None:
     storage.default = lambda request: request.rfile.read()
 
     with pytest.raises(StoreUnreachable, match="timed out"):
         open_store(call_timeout="300ms", read_timeout="1h", retry_timeout="1h").head("data")
 
 
-def test_fail_fast_does_not_wait_for_a_wrong_address(open_store):
+def test_fail_fast_does_not_wait_for_a_wrong_address(open_store: OpenStore) -> None:
     with closed_port() as port, pytest.raises(StoreUnreachable, match="Connection refused"):
         open_store(endpoint=f"http://127.0.0.1:{port}", call_timeout="1h", fail_fast=True).head("data")
 
 
-def test_limits_retries_during_an_outage_until_the_store_recovers(open_store, storage, monkeypatch):
+def test_limits_retries_during_an_outage_until_the_store_recovers(
+    open_store: OpenStore, storage: ScriptedEndpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(client, "_OUTAGE_SECONDS", 0)
     store = open_store(retry_timeout="1ms")
     storage.default = error_response(503)
@@ -356,7 +401,9 @@ def test_limits_retries_during_an_outage_until_the_store_recovers(open_store, st
     assert store.head("data") == store.head("data")
 
 
-def test_cancellation_stops_retries_and_allows_one_cleanup_attempt(open_store, storage, context):
+def test_cancellation_stops_retries_and_allows_one_cleanup_attempt(
+    open_store: OpenStore, storage: ScriptedEndpoint, context: Context
+) -> None:
     def cancel(request):
         context.cancellation.cancel("SIGTERM")
         disconnect(request)
@@ -384,7 +431,9 @@ def test_cancellation_stops_retries_and_allows_one_cleanup_attempt(open_store, s
         ),
     ],
 )
-def test_translates_rejected_writes(response, error_type, open_store, storage):
+def test_translates_rejected_writes(
+    response: Handler, error_type: type[StoreError], open_store: OpenStore, storage: ScriptedEndpoint
+) -> None:
     storage.default = response
 
     with pytest.raises(error_type) as raised:
@@ -397,7 +446,9 @@ def test_translates_rejected_writes(response, error_type, open_store, storage):
     ("status", "body"),
     [(200, b""), (200, b"{}"), (200, b"<html>"), (404, b"<html>"), (400, b'{"error": "no"}'), (400, b'"no"')],
 )
-def test_another_web_server_does_not_look_like_a_store(status, body, open_store, storage):
+def test_another_web_server_does_not_look_like_a_store(
+    status: int, body: bytes, open_store: OpenStore, storage: ScriptedEndpoint
+) -> None:
     storage.default = lambda request: request.reply(status, {}, body)
     store = open_store()
 
@@ -409,14 +460,16 @@ def test_another_web_server_does_not_look_like_a_store(status, body, open_store,
         store.put("data", b"body", if_absent=True)
 
 
-def test_detects_an_existing_object_without_permission_to_replace_it(open_store, storage):
+def test_detects_an_existing_object_without_permission_to_replace_it(
+    open_store: OpenStore, storage: ScriptedEndpoint
+) -> None:
     storage.script = [error_response(403, "etcd-dr does not have storage.objects.delete access")]
 
     with pytest.raises(ObjectExists):
         open_store().put("data", b"body", if_absent=True)
 
 
-def test_lists_all_pages(open_store, storage):
+def test_lists_all_pages(open_store: OpenStore, storage: ScriptedEndpoint) -> None:
     storage.script = [
         json_response({"kind": "storage#objects", "nextPageToken": "second"}),
         disconnect,
@@ -427,14 +480,14 @@ def test_lists_all_pages(open_store, storage):
     assert "pageToken=second" in storage.requests[-1].path
 
 
-def test_reads_gzip_encoded_objects_as_stored(open_store, storage):
+def test_reads_gzip_encoded_objects_as_stored(open_store: OpenStore, storage: ScriptedEndpoint) -> None:
     body = gzip.compress(b"snapshot")
     storage.default = lambda request: request.reply(200, {"Content-Encoding": "gzip", "X-Goog-Generation": "7"}, body)
 
     assert open_store().get("data", limit_bytes=100) == body
 
 
-def test_guarantees_report_read_only_credentials(open_store, storage):
+def test_guarantees_report_read_only_credentials(open_store: OpenStore, storage: ScriptedEndpoint) -> None:
     storage.script = [EMPTY_LISTING]
     storage.default = error_response(403)
 
@@ -444,7 +497,9 @@ def test_guarantees_report_read_only_credentials(open_store, storage):
     assert "retention policy is unknown" in guarantees.detail
 
 
-def test_guarantees_do_not_report_a_revoked_key_as_read_only(open_store, token_service):
+def test_guarantees_do_not_report_a_revoked_key_as_read_only(
+    open_store: OpenStore, token_service: ScriptedEndpoint
+) -> None:
     token_service.default = json_response({"error": "invalid_grant", "error_description": "Invalid JWT."}, 400)
 
     with pytest.raises(StoreDenied, match="invalid_grant"):
@@ -452,7 +507,9 @@ def test_guarantees_do_not_report_a_revoked_key_as_read_only(open_store, token_s
 
 
 @pytest.mark.parametrize("fields", [{"retentionPolicy": {"retentionPeriod": "60"}}, {"defaultEventBasedHold": True}])
-def test_guarantees_report_a_bucket_that_locks_objects(fields, open_store, storage):
+def test_guarantees_report_a_bucket_that_locks_objects(
+    fields: dict[str, object], open_store: OpenStore, storage: ScriptedEndpoint
+) -> None:
     storage.script = [EMPTY_LISTING, bucket_response(**fields), error_response(403)]
 
     assert open_store().guarantees().object_lock
@@ -471,7 +528,9 @@ def test_guarantees_report_a_bucket_that_locks_objects(fields, open_store, stora
         ),
     ],
 )
-def test_does_not_delete_a_locked_object(fields, until, open_store, storage):
+def test_does_not_delete_a_locked_object(
+    fields: dict[str, object], until: datetime | None, open_store: OpenStore, storage: ScriptedEndpoint
+) -> None:
     storage.default = json_response(OBJECT | fields)
     store = open_store()
 
@@ -482,7 +541,9 @@ def test_does_not_delete_a_locked_object(fields, until, open_store, storage):
     assert {request.method for request in storage.requests} == {"GET"}
 
 
-def test_reports_a_lock_that_has_expired_only_by_the_local_clock(open_store, storage):
+def test_reports_a_lock_that_has_expired_only_by_the_local_clock(
+    open_store: OpenStore, storage: ScriptedEndpoint
+) -> None:
     expired = OBJECT | {"retentionExpirationTime": "2020-01-02T00:00:00.000Z"}
     storage.script = [json_response(expired), error_response(403, reason="retentionPolicyNotMet")]
 
@@ -492,7 +553,7 @@ def test_reports_a_lock_that_has_expired_only_by_the_local_clock(open_store, sto
     assert raised.value.context["status"] == 403
 
 
-def test_a_retried_deletion_cannot_remove_a_newer_object(open_store, storage):
+def test_a_retried_deletion_cannot_remove_a_newer_object(open_store: OpenStore, storage: ScriptedEndpoint) -> None:
     storage.script = [json_response(OBJECT), disconnect, error_response(412)]
 
     open_store().delete("data")
@@ -511,7 +572,9 @@ def test_a_retried_deletion_cannot_remove_a_newer_object(open_store, storage):
         ({"age": 7, "isLive": True}, True),
     ],
 )
-def test_warns_if_noncurrent_versions_are_kept_indefinitely(condition, has_advice, open_store, storage):
+def test_warns_if_noncurrent_versions_are_kept_indefinitely(
+    condition: dict[str, object], has_advice: bool, open_store: OpenStore, storage: ScriptedEndpoint
+) -> None:
     rule = {"action": {"type": "Delete"}, "condition": condition}
     storage.default = bucket_response(versioning={"enabled": True}, lifecycle={"rule": [rule]})
 

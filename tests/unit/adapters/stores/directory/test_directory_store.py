@@ -1,4 +1,4 @@
-"""A directory that others can reach too: links, pipes, missing mounts, odd file systems, other hands at work."""
+"""Tests the directory store with symlinks, pipes, missing mounts, limited file systems and concurrent access."""
 
 from __future__ import annotations
 
@@ -27,68 +27,72 @@ from etcd_dr.errors import (
 from etcd_dr.ports.object_store import UnfinishedUpload
 from real.store_settings import every_operation
 
-ODD_FILES = (".hidden", "new\nline", "lost+found/x", ".uploads/no-upload", ".uploads/a~20269999T999999Z-0123456789ab")
+UNRELATED_FILES = (
+    ".hidden",
+    "new\nline",
+    "lost+found/x",
+    ".uploads/no-upload",
+    ".uploads/a~20269999T999999Z-0123456789ab",
+)
 TOKEN = "20260820T030000Z-9f2c41d07b6a"
 
 
-def store_in(path: Path) -> DirectoryObjectStore:
+def open_store(path: Path) -> DirectoryObjectStore:
     return DirectoryObjectStore(DirectorySection(path=path), clock=SystemClock(), tokens=SystemTokens())
 
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    made = tmp_path / "store"
-    made.mkdir()
-    return made
+    directory = tmp_path / "store"
+    directory.mkdir()
+    return directory
 
 
 @pytest.fixture
 def store(root: Path) -> DirectoryObjectStore:
-    return store_in(root)
+    return open_store(root)
 
 
-def everything_below(root: Path) -> list[str]:
+def list_tree(root: Path) -> list[str]:
     return sorted(str(path.relative_to(root)) for path in root.rglob("*"))
 
 
-def test_missing_root_is_never_made(tmp_path: Path) -> None:
-    """A mount that did not come up must not be mistaken for an empty store by any operation."""
+def test_does_not_create_a_missing_root(tmp_path: Path) -> None:
+    """No operation may mistake a failed mount for an empty store."""
     absent = tmp_path / "mnt"
-    store = store_in(absent)
+    store = open_store(absent)
 
-    for act in every_operation(store).values():
+    for operation in every_operation(store).values():
         with pytest.raises(StoreMisconfigured) as raised:
-            act()
+            operation()
         assert f"mkdir -p -m 0700 {absent}" in raised.value.next_step
     assert not absent.exists()
 
 
-def test_files_are_private_and_nothing_else_is_left(store: DirectoryObjectStore, root: Path) -> None:
-    """0600 and 0700, whatever the umask; the hidden upload is gone after a commit."""
-    before = os.umask(0)
+def test_put_creates_private_files_and_leaves_no_staging_file(store: DirectoryObjectStore, root: Path) -> None:
+    original_umask = os.umask(0)
     try:
         store.put("v1/prod/manifest.json", b"{}", if_absent=True)
     finally:
-        os.umask(before)
+        os.umask(original_umask)
 
-    modes = {name: stat.S_IMODE((root / name).stat().st_mode) for name in everything_below(root)}
+    modes = {name: stat.S_IMODE((root / name).stat().st_mode) for name in list_tree(root)}
     assert modes == {"v1": 0o700, "v1/prod": 0o700, "v1/prod/manifest.json": 0o600}
 
 
-def test_empty_folders_go_with_their_last_object(store: DirectoryObjectStore, root: Path) -> None:
+def test_deleting_the_last_object_removes_its_directories(store: DirectoryObjectStore, root: Path) -> None:
     store.put("v1/prod/one/data", b"x", if_absent=True)
     store.put("v1/prod/two/data", b"x", if_absent=True)
 
     store.delete("v1/prod/one/data")
-    assert everything_below(root) == ["v1", "v1/prod", "v1/prod/two", "v1/prod/two/data"]
+    assert list_tree(root) == ["v1", "v1/prod", "v1/prod/two", "v1/prod/two/data"]
     store.delete("v1/prod/two/data")
 
-    assert everything_below(root) == []
+    assert list_tree(root) == []
     assert root.is_dir()
 
 
-def test_links_lead_nowhere(store: DirectoryObjectStore, root: Path, tmp_path: Path) -> None:
-    """A link inside the store, to a file or a folder outside, is neither listed, read, written through nor followed."""
+def test_does_not_follow_symlinks_inside_the_store(store: DirectoryObjectStore, root: Path, tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
     (outside / "secret").write_text("not for you")
@@ -113,16 +117,16 @@ def test_links_lead_nowhere(store: DirectoryObjectStore, root: Path, tmp_path: P
     assert store.get("v1/file", limit_bytes=100) == b"ours"
 
 
-def test_link_as_root_is_the_choice_of_whoever_configured_it(root: Path, tmp_path: Path) -> None:
+def test_root_can_be_a_symlink(root: Path, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(root)
-    store = store_in(tmp_path / "link")
+    store = open_store(tmp_path / "link")
 
     store.put("v1/a", b"x", if_absent=True)
 
     assert (root / "v1" / "a").read_bytes() == b"x"
 
 
-def test_pipes_and_folders_are_no_objects(store: DirectoryObjectStore, root: Path) -> None:
+def test_pipes_and_directories_are_not_objects(store: DirectoryObjectStore, root: Path) -> None:
     """Reading a named pipe does not wait for its writer."""
     os.mkfifo(root / "pipe")
     (root / "folder").mkdir()
@@ -133,35 +137,39 @@ def test_pipes_and_folders_are_no_objects(store: DirectoryObjectStore, root: Pat
     assert list(store.list("")) == []
 
 
-def test_other_peoples_files_are_left_alone(store: DirectoryObjectStore, root: Path) -> None:
-    for name in ODD_FILES:
+def test_ignores_unrelated_files(store: DirectoryObjectStore, root: Path) -> None:
+    for name in UNRELATED_FILES:
         (root / name).parent.mkdir(exist_ok=True)
         (root / name).write_text("theirs")
     store.put("v1/a", b"x", if_absent=True)
 
-    listed = [found.key for found in store.list("")]
-    folders, uploads = list(store.list_folders("")), list(store.unfinished_uploads(""))
+    keys = [entry.key for entry in store.list("")]
+    folders = list(store.list_folders(""))
+    uploads = list(store.unfinished_uploads(""))
     store.delete("v1/a")
 
-    assert (listed, folders, uploads) == (["v1/a"], ["v1"], [])
-    assert all((root / name).exists() for name in ODD_FILES)
+    assert keys == ["v1/a"]
+    assert folders == ["v1"]
+    assert uploads == []
+    assert all((root / name).exists() for name in UNRELATED_FILES)
 
 
-def test_upload_of_a_dead_process_says_when_it_began(store: DirectoryObjectStore, root: Path) -> None:
-    """The hidden file's name carries key and beginning; ending it leaves an empty directory."""
-    hidden = root / ".uploads" / "v1" / "prod" / f"data~{TOKEN}"
-    hidden.parent.mkdir(parents=True)
-    hidden.write_bytes(b"half")
+def test_lists_and_aborts_the_upload_of_a_crashed_process(store: DirectoryObjectStore, root: Path) -> None:
+    """The path of the staging file contains the key and the start time."""
+    staging_file = root / ".uploads" / "v1" / "prod" / f"data~{TOKEN}"
+    staging_file.parent.mkdir(parents=True)
+    staging_file.write_bytes(b"half")
 
-    (found,) = store.unfinished_uploads("v1/prod/")
-    store.abort_unfinished(found)
+    (upload,) = store.unfinished_uploads("v1/prod/")
+    store.abort_unfinished(upload)
 
-    assert (found.key, found.started_at.isoformat()) == ("v1/prod/data", "2026-08-20T03:00:00+00:00")
-    assert everything_below(root) == []
+    assert upload.key == "v1/prod/data"
+    assert upload.started_at.isoformat() == "2026-08-20T03:00:00+00:00"
+    assert list_tree(root) == []
 
 
 @pytest.mark.parametrize("token", ["../../etc/passwd", "", f"{TOKEN}/../x", "x"])
-def test_only_uploads_of_ours_can_be_ended(store: DirectoryObjectStore, root: Path, token: str) -> None:
+def test_abort_rejects_an_invalid_upload_token(store: DirectoryObjectStore, root: Path, token: str) -> None:
     (root / "kept").write_text("kept")
 
     with pytest.raises(StoreError):
@@ -170,8 +178,8 @@ def test_only_uploads_of_ours_can_be_ended(store: DirectoryObjectStore, root: Pa
     assert (root / "kept").exists()
 
 
-def test_lost_answer_of_a_link_is_no_failure(root: Path) -> None:
-    """An NFS client whose answer was lost asks again and is told EEXIST: the name is ours all the same."""
+def test_commit_succeeds_if_its_own_hard_link_already_exists(root: Path) -> None:
+    """An NFS client retries `link` after a lost response, and gets EEXIST although the link was created."""
     upload = DirectoryUpload(FileTree(root), "v1/a", token=TOKEN, has_links=True)
     upload.write(b"x")
     (root / "v1").mkdir()
@@ -180,11 +188,11 @@ def test_lost_answer_of_a_link_is_no_failure(root: Path) -> None:
     stored = upload.commit()
 
     assert stored.size_bytes == 1
-    assert everything_below(root) == ["v1", "v1/a"]
+    assert list_tree(root) == ["v1", "v1/a"]
 
 
-def test_file_system_without_links_is_served_by_renaming(root: Path) -> None:
-    """FAT and some network file systems: a taken name is still refused, by a look beforehand."""
+def test_commits_by_renaming_if_hard_links_are_unsupported(root: Path) -> None:
+    """FAT and some network file systems have no hard links. A check before the rename protects existing objects."""
 
     def upload(body: bytes, token: str) -> None:
         pending = DirectoryUpload(FileTree(root), "v1/a", token=token, has_links=False)
@@ -199,7 +207,7 @@ def test_file_system_without_links_is_served_by_renaming(root: Path) -> None:
         upload(b"second", "20260820T030000Z-000000000002")
 
     assert (root / "v1" / "a").read_bytes() == b"first"
-    assert everything_below(root) == ["v1", "v1/a"]
+    assert list_tree(root) == ["v1", "v1/a"]
 
 
 def test_file_that_shrinks_while_it_is_read_is_an_error(store: DirectoryObjectStore, root: Path) -> None:
@@ -212,15 +220,15 @@ def test_file_that_shrinks_while_it_is_read_is_an_error(store: DirectoryObjectSt
             list(chunks)
 
 
-def test_folders_that_come_and_go_disturb_nobody(store: DirectoryObjectStore) -> None:
-    """Writers and deleters of neighbours, whose folder vanishes with each deletion, all succeed."""
+def test_concurrent_writes_and_deletions_in_one_directory_succeed(store: DirectoryObjectStore) -> None:
+    """Each deletion can remove the directory that another thread is about to write to."""
     store.guarantees()
     start = threading.Barrier(4)
 
     def write_and_delete(number: int) -> None:
         start.wait()
-        for turn in range(60):
-            key = f"v1/prod/snapshots/{number}-{turn}"
+        for iteration in range(60):
+            key = f"v1/prod/snapshots/{number}-{iteration}"
             store.put(key, b"x", if_absent=True)
             store.delete(key)
 
@@ -231,7 +239,7 @@ def test_folders_that_come_and_go_disturb_nobody(store: DirectoryObjectStore) ->
 
 
 @pytest.mark.parametrize(
-    ("number", "kind", "hint"),
+    ("error_number", "error_type", "hint"),
     [
         (errno.ENOSPC, StoreFull, "df -h"),
         (errno.EDQUOT, StoreFull, "df -h"),
@@ -245,37 +253,38 @@ def test_folders_that_come_and_go_disturb_nobody(store: DirectoryObjectStore) ->
         (errno.EIO, StoreError, "dmesg"),
     ],
 )
-def test_what_the_system_says_becomes_the_right_kind(number: int, kind: type[StoreError], hint: str) -> None:
-    """With a command to look further, in which the path is quoted."""
-    error = FileTree(Path("/my store")).to_store_error(OSError(number, os.strerror(number)), "a")
+def test_translates_os_errors(error_number: int, error_type: type[StoreError], hint: str) -> None:
+    """Each hint includes a diagnostic command, in which the path must be quoted."""
+    error = FileTree(Path("/my store")).to_store_error(OSError(error_number, os.strerror(error_number)), "a")
 
-    assert type(error) is kind
+    assert type(error) is error_type
     assert hint in error.next_step
-    assert error.context["errno"] == errno.errorcode[number]
+    assert error.context["errno"] == errno.errorcode[error_number]
     if "{" in error.next_step or "my store" in error.next_step:
         assert "'/my store" in error.next_step
 
 
-def test_directory_that_refuses_is_denied_and_not_empty(store: DirectoryObjectStore, root: Path) -> None:
-    """A short list would look like a whole one."""
+def test_listing_fails_if_a_directory_is_unreadable(store: DirectoryObjectStore, root: Path) -> None:
+    """A partial listing would be mistaken for a complete listing."""
     store.put("v1/a", b"x", if_absent=True)
     (root / "v1").chmod(0)
 
-    was = os.geteuid()
-    os.seteuid(was or 65534)  # root may read everything
+    original_uid = os.geteuid()
+    os.seteuid(original_uid or 65534)  # root ignores file permissions
     try:
         with pytest.raises(StoreDenied) as raised:
             list(store.list(""))
     finally:
-        os.seteuid(was)
+        os.seteuid(original_uid)
         (root / "v1").chmod(0o700)
 
     assert raised.value.context["errno"] == "EACCES"
 
 
-def test_full_disk_is_named_and_leaves_nothing(store: DirectoryObjectStore, root: Path) -> None:
-    """Seen here through a limit on the size of files."""
-    upload, limits = store.begin_upload("v1/data"), resource.getrlimit(resource.RLIMIT_FSIZE)
+def test_reports_a_full_disk_and_leaves_no_files_after_abort(store: DirectoryObjectStore, root: Path) -> None:
+    """A file size limit simulates the full disk."""
+    upload = store.begin_upload("v1/data")
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
 
     resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, limits[1]))
     try:
@@ -286,4 +295,4 @@ def test_full_disk_is_named_and_leaves_nothing(store: DirectoryObjectStore, root
     upload.abort()
 
     assert raised.value.context["errno"] == "EFBIG"
-    assert everything_below(root) == []
+    assert list_tree(root) == []

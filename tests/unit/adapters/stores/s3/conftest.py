@@ -1,4 +1,4 @@
-"""A bucket that is served in this process."""
+"""Provides a bucket on an in-process S3 server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Part sizes and the threads that send them, without a store."""
+"""Tests for part sizes and upload threads. These tests need no store."""
 
 from __future__ import annotations
 
@@ -13,30 +13,30 @@ MIB = 1024 * 1024
 TIB = 1024 * 1024 * MIB
 
 
-def test_ten_thousand_parts_hold_the_largest_object() -> None:
-    """5 TiB fit with the default size; no part is larger or smaller than S3 allows."""
+def test_part_sizes_fit_the_largest_s3_object_within_the_part_limits() -> None:
     sizes = [part_size_bytes(number, first_bytes=16 * MIB) for number in range(1, MAX_PARTS + 1)]
 
     assert sum(sizes) >= 5 * TIB
     assert sizes == sorted(sizes)
-    assert set(sizes[:5000]) == {16 * MIB}, "for any etcd memory does not grow"
-    assert (sizes[5000], sizes[5500]) == (32 * MIB, 64 * MIB)
+    assert set(sizes[:5000]) == {16 * MIB}, "memory use must be constant for any realistic etcd database"
+    assert sizes[5000] == 32 * MIB
+    assert sizes[5500] == 64 * MIB
     assert max(sizes) <= MAX_PART_BYTES
 
 
-def sent(number: int, body: bytearray) -> dict[str, object]:
+def completed_part(number: int, body: bytearray) -> dict[str, object]:
     return {"PartNumber": number, "ETag": f"{len(body)}"}
 
 
-def test_parts_come_back_in_order_whatever_finished_first() -> None:
-    first_may_end = threading.Event()
+def test_returns_parts_in_order_even_if_they_finish_out_of_order() -> None:
+    third_part_started = threading.Event()
 
     def send(number: int, body: bytearray) -> dict[str, object]:
         if number == 1:
-            first_may_end.wait()
+            third_part_started.wait()
         if number == 3:
-            first_may_end.set()
-        return sent(number, body)
+            third_part_started.set()
+        return completed_part(number, body)
 
     sender = PartSender(send, threads=3, budget_bytes=30)
     for number in (1, 2, 3):
@@ -46,8 +46,8 @@ def test_parts_come_back_in_order_whatever_finished_first() -> None:
 
 
 def test_bytes_in_flight_stay_within_the_budget() -> None:
-    """A part waits until there is room; one that is larger than the budget travels alone."""
-    sender = PartSender(sent, threads=4, budget_bytes=30)
+    """A part waits until it fits in the budget. A part that exceeds the budget is sent alone."""
+    sender = PartSender(completed_part, threads=4, budget_bytes=30)
 
     for number, size in enumerate([10, 10, 10, 10, 40, 10, 20, 20], start=1):
         sender.submit(number, bytearray(size))
@@ -73,13 +73,14 @@ def test_failed_part_is_raised_by_a_later_call() -> None:
 
 
 def test_stopping_does_not_wait_for_a_stuck_part() -> None:
-    """What has not begun never does, and a part that hangs delays a shutdown by the grace only."""
-    release, started = threading.Event(), []
+    """Queued parts are canceled, and a stuck part delays shutdown only for the grace period."""
+    release = threading.Event()
+    started = []
 
     def send(number: int, body: bytearray) -> dict[str, object]:
         started.append(number)
         release.wait()
-        return sent(number, body)
+        return completed_part(number, body)
 
     sender = PartSender(send, threads=1, budget_bytes=100)
     for number in (1, 2, 3):

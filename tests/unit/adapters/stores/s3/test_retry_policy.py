@@ -1,4 +1,4 @@
-"""What a request survives (outages, silence, many failures) and when it gives up, on a clock of the test."""
+"""Tests when S3 requests are retried and when they fail. Delays elapse on a fake clock."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ from real.store_settings import PART_BYTES, ServedBucket, save_snapshot
 
 DEFAULTS = S3Section(bucket="backups")
 UNAVAILABLE = (503, "ServiceUnavailable")
-DEAD = refuses(lambda _: True, *UNAVAILABLE)
+ALWAYS_UNAVAILABLE = refuses(lambda _: True, *UNAVAILABLE)
 
 
 def outage(clock: FakeClock, *, at_request: int) -> Habit:
-    """Return the habit of a store that is away for half a minute from its nth request on."""
-    seen: list[float] = []
+    """Make the store unavailable for 30 seconds, starting at request number `at_request`."""
+    request_times: list[float] = []
 
-    def is_away(_: Asked) -> bool:
-        seen.append(clock.monotonic())
-        return len(seen) >= at_request and clock.monotonic() < seen[at_request - 1] + 30
+    def is_down(_: Asked) -> bool:
+        request_times.append(clock.monotonic())
+        return len(request_times) >= at_request and clock.monotonic() < request_times[at_request - 1] + 30
 
-    return refuses(is_away, *UNAVAILABLE)
+    return refuses(is_down, *UNAVAILABLE)
 
 
-def seconds_until_given_up(bucket: ServedBucket, ask: Any, *, saying: str | None = None) -> float:
-    begun = bucket.clock.monotonic()
-    with pytest.raises(StoreUnreachable, match=saying):
-        ask()
-    return bucket.clock.monotonic() - begun
+def seconds_until_failure(bucket: ServedBucket, operation: Any, *, match: str | None = None) -> float:
+    started_at = bucket.clock.monotonic()
+    with pytest.raises(StoreUnreachable, match=match):
+        operation()
+    return bucket.clock.monotonic() - started_at
 
 
 @pytest.mark.slow
-def test_outage_of_half_a_minute_costs_no_snapshot(bucket: ServedBucket) -> None:
-    """Whichever request it begins with, those of the probe included."""
+def test_snapshot_upload_survives_a_30_second_outage(bucket: ServedBucket) -> None:
+    """The outage starts at each request in turn, including the requests of the probe."""
     store = bucket.open()
     save_snapshot(store)
     for number in range(1, len(bucket.requests) + 1):
@@ -58,122 +58,130 @@ def test_outage_of_half_a_minute_costs_no_snapshot(bucket: ServedBucket) -> None
         assert bucket.objects.keys() >= {"v1/data", "v1/manifest.json"}
 
 
-@pytest.mark.parametrize(("seconds", "objects"), [(600, 1), pytest.param(0, 12, marks=pytest.mark.slow)])
-def test_what_makes_an_object_gets_all_its_tries(bucket: ServedBucket, seconds: float, objects: int) -> None:
-    """However long each takes to fail, and however many failed before: botocore's quota leaves one after nine."""
+@pytest.mark.parametrize(("attempt_seconds", "object_count"), [(600, 1), pytest.param(0, 12, marks=pytest.mark.slow)])
+def test_every_write_gets_all_attempts(bucket: ServedBucket, attempt_seconds: float, object_count: int) -> None:
+    """Neither slow attempts nor earlier failures reduce the number of attempts.
 
-    def fails_but_for_the_last(_: Asked) -> bool:
-        bucket.clock.advance(seconds)
+    With botocore's retry quota, a write would get only one attempt after nine such writes.
+    """
+
+    def fails_until_last_attempt(_: Asked) -> bool:
+        bucket.clock.advance(attempt_seconds)
         return len(bucket.requests) % DEFAULTS.attempts > 0
 
-    store = bucket.open(refuses(fails_but_for_the_last, *UNAVAILABLE))
-    for number in range(objects):
+    store = bucket.open(refuses(fails_until_last_attempt, *UNAVAILABLE))
+    for number in range(object_count):
         store.put(f"v1/{number}", b"x", if_absent=False)
 
-    assert (len(bucket.objects), len(bucket.requests)) == (objects, objects * DEFAULTS.attempts)
+    assert len(bucket.objects) == object_count
+    assert len(bucket.requests) == object_count * DEFAULTS.attempts
 
 
-def test_outage_is_waited_out_once(bucket: ServedBucket) -> None:
-    """A recovery whose store is gone writes dozens of journal entries; when the store is back, all is as before."""
-    store = bucket.open(DEAD)
+def test_only_the_first_request_of_an_outage_waits(bucket: ServedBucket) -> None:
+    """A recovery writes dozens of journal entries, even if the store is down. A success restores normal retries."""
+    store = bucket.open(ALWAYS_UNAVAILABLE)
 
-    took = [seconds_until_given_up(bucket, lambda: store.put("v1/a", b"x", if_absent=False)) for _ in range(3)]
+    durations = [seconds_until_failure(bucket, lambda: store.put("v1/a", b"x", if_absent=False)) for _ in range(3)]
     bucket.habits.clear()
     store.put("v1/back", b"x", if_absent=False)
     bucket.habits = [outage(bucket.clock, at_request=1)]
     store.put("v1/manifest.json", b"{}", if_absent=False)
 
-    assert took[0] > 30
-    assert max(took[1:]) < 1
+    assert durations[0] > 30
+    assert max(durations[1:]) < 1
 
 
-def test_list_of_a_dead_store_ends_within_half_a_minute(bucket: ServedBucket) -> None:
-    """The last look is taken near the end of it."""
-    begun, asked_at = bucket.clock.monotonic(), []
-    store = bucket.open(lambda _: asked_at.append(bucket.clock.monotonic() - begun), DEAD)
+def test_listing_retries_for_almost_30_seconds(bucket: ServedBucket) -> None:
+    started_at = bucket.clock.monotonic()
+    request_times = []
+    store = bucket.open(lambda _: request_times.append(bucket.clock.monotonic() - started_at), ALWAYS_UNAVAILABLE)
 
-    assert seconds_until_given_up(bucket, lambda: list(store.list("v1/"))) <= 30
-    assert asked_at[-1] > 25
+    assert seconds_until_failure(bucket, lambda: list(store.list("v1/"))) <= 30
+    assert request_times[-1] > 25
     assert bucket.events.of("store.waits")[0].fields["store"] == "s3://backups/"
 
 
-@pytest.mark.parametrize(("fail_fast", "least", "most"), [(True, 2, 4), (False, 25, 30)])
-def test_port_that_refuses_is_told_soon_to_a_person(
-    bucket: ServedBucket, fail_fast: bool, least: int, most: int
+@pytest.mark.parametrize(("fail_fast", "min_seconds", "max_seconds"), [(True, 2, 4), (False, 25, 30)])
+def test_fail_fast_shortens_the_wait_for_a_closed_port(
+    bucket: ServedBucket, fail_fast: bool, min_seconds: int, max_seconds: int
 ) -> None:
-    """A mistyped port is no outage. What saves a snapshot waits all the same: the store may be starting."""
+    """A user should see a mistyped port quickly. A backup still waits, because the store may be starting."""
     with closed_port() as port:
         store = bucket.open(fail_fast=fail_fast, endpoint=f"http://127.0.0.1:{port}")
 
-        took = seconds_until_given_up(bucket, lambda: list(store.list("v1/")), saying=f":{port}: Connection refused")
+        elapsed_seconds = seconds_until_failure(
+            bucket, lambda: list(store.list("v1/")), match=f":{port}: Connection refused"
+        )
 
-    assert least < took < most
+    assert min_seconds < elapsed_seconds < max_seconds
 
 
-def test_store_that_was_met_is_waited_for(bucket: ServedBucket) -> None:
-    """When it refuses afterwards it is being restarted."""
+def test_fail_fast_still_waits_for_a_store_that_has_responded_before(bucket: ServedBucket) -> None:
+    """Such a store is probably restarting."""
     store = bucket.open(fail_fast=True)
     list(store.list("v1/"))
 
     bucket.stop()
-    store._client.close()  # the connection that is still open to the one that ended
+    store._client.close()  # Drop the pooled connection to the stopped server.
 
-    assert seconds_until_given_up(bucket, lambda: list(store.list("v1/"))) > 25
+    assert seconds_until_failure(bucket, lambda: list(store.list("v1/"))) > 25
 
 
-def test_request_to_stop_ends_a_pause(bucket: ServedBucket) -> None:
-    """An operator that is stopped in an outage ends at once; what it asks to clean up is tried once."""
-    switch, bucket.habits = CancellationSwitch(), [DEAD]
+def test_cancellation_stops_retries_and_allows_one_cleanup_attempt(bucket: ServedBucket) -> None:
+    """The operator must shut down promptly during an outage."""
+    switch = CancellationSwitch()
+    bucket.habits = [ALWAYS_UNAVAILABLE]
 
-    class StoppedAsItWaits(RecordingEvents):
-        def emit(self, event: str, **rest: Any) -> None:
+    class CancelOnFirstEvent(RecordingEvents):
+        def emit(self, event: str, **fields: Any) -> None:
             switch.cancel("SIGTERM")
 
-    context = fake_context(cancellation=switch, events=StoppedAsItWaits())
+    context = fake_context(cancellation=switch, events=CancelOnFirstEvent())
     with closing(open_store(StoreSection(name="offsite", s3=bucket.section()), context, None)) as store:
         with pytest.raises(Cancelled, match="SIGTERM"):
             store.put("v1/a", b"x", if_absent=False)
-        asked = len(bucket.requests)
+        request_count = len(bucket.requests)
         with pytest.raises(StoreUnreachable):
             store.delete("v1/a")
 
-    assert len(bucket.requests) == asked + 1
+    assert len(bucket.requests) == request_count + 1
 
 
-def test_what_no_waiting_cures_is_told_at_once(bucket: ServedBucket) -> None:
+def test_does_not_retry_a_permanent_error(bucket: ServedBucket) -> None:
     with pytest.raises(StoreDenied, match="AccessDenied"):
         bucket.open(refuses(lambda _: True)).put("v1/a", b"x", if_absent=False)
 
     assert len(bucket.requests) == 1
 
 
-def test_part_of_an_aborted_upload_is_not_tried_again(bucket: ServedBucket) -> None:
-    """It would take space in the store once that is back."""
-    waits, is_aborted = Event(), Event()
+def test_does_not_retry_a_part_of_an_aborted_upload(bucket: ServedBucket) -> None:
+    """The part would use storage space after the store recovers."""
+    is_waiting = Event()
+    is_aborted = Event()
 
     def pause(_: float) -> None:
-        waits.set()
+        is_waiting.set()
         is_aborted.wait()
 
-    store = bucket.open(refuses(lambda asked: "partNumber" in asked.query, *UNAVAILABLE), pause=pause)
+    store = bucket.open(refuses(lambda request: "partNumber" in request.query, *UNAVAILABLE), pause=pause)
     pending = store.begin_upload("v1/data")
     pending.write(bytes(PART_BYTES))
-    waits.wait()
+    is_waiting.wait()
 
     pending.abort()
     is_aborted.set()
     pending._sender._executor.shutdown()
 
-    assert sum("partNumber" in asked.query for asked in bucket.requests) == 1
+    assert sum("partNumber" in request.query for request in bucket.requests) == 1
     assert bucket.uploads == {}
 
 
-def test_small_request_has_a_third_of_its_time_for_each_silence_and_no_more_than_is_left() -> None:
-    """So that `call_timeout` holds for a store that says nothing. Bytes may stand still for as long as configured."""
+def test_attempt_timeout_is_a_third_of_the_budget_or_the_remaining_time() -> None:
+    """This enforces `call_timeout` if the store never responds. Transfers get the full configured idle timeout."""
     policy = RetryPolicy.for_calls(DEFAULTS)
 
     assert policy == RetryPolicy(idle_timeout_seconds=10.0, attempts=5, budget_seconds=30.0)
-    assert [policy.attempt_timeout(elapsed_seconds=spent) for spent in (0, 26)] == [10, 4]
+    assert [policy.attempt_timeout(elapsed_seconds=elapsed) for elapsed in (0, 26)] == [10, 4]
     assert policy.retry_delay(2, elapsed_seconds=20.5, last_attempt_seconds=10) is None
     assert RetryPolicy.for_transfers(DEFAULTS) == RetryPolicy(idle_timeout_seconds=30.0, attempts=5)
     assert DEFAULTS.connect_timeout.total_seconds() == 5
