@@ -1,4 +1,4 @@
-"""What workflows are given on a real machine: the switch that stops them, the log, clocks, ports and calls of Linux."""
+"""The real implementations of cancellation, logging, clocks, port allocation and Linux system calls."""
 
 from __future__ import annotations
 
@@ -32,10 +32,12 @@ from fakes.events import RecordingEvents
 
 
 def test_switch_keeps_the_first_reason_and_calls_back_from_another_thread() -> None:
-    """Also work that begins too late; and none that has ended, such as a stream."""
-    switch, called = CancellationSwitch(), queue.SimpleQueue[str]()
-    assert (switch.is_cancelled, switch.reason) == (False, "")
-    with switch.on_cancel(lambda: called.put("taken back")):
+    """A callback that is registered after the cancellation still runs. An unregistered callback does not."""
+    switch = CancellationSwitch()
+    called = queue.SimpleQueue[str]()
+    assert switch.is_cancelled is False
+    assert switch.reason == ""
+    with switch.on_cancel(lambda: called.put("unregistered")):
         pass
 
     with switch.on_cancel(lambda: called.put(threading.current_thread().name)):
@@ -45,24 +47,27 @@ def test_switch_keeps_the_first_reason_and_calls_back_from_another_thread() -> N
     with switch.on_cancel(lambda: called.put("late")):
         assert called.get(timeout=60) == "late"
 
-    assert (switch.is_cancelled, switch.reason, called.empty()) == (True, "SIGTERM", True)
+    assert switch.is_cancelled is True
+    assert switch.reason == "SIGTERM"
+    assert called.empty() is True
 
 
-def test_callback_that_fails_or_hangs_keeps_the_wish_from_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A process may refuse to be ended, or survive SIGKILL for as long as its disk hangs."""
-    monkeypatch.setattr(threading, "excepthook", lambda _: None)  # it is told on standard error
-    switch, called, ended = CancellationSwitch(), threading.Event(), threading.Event()
+def test_failing_or_hanging_callback_does_not_block_other_callbacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Killing a process can fail, and a process survives SIGKILL while its disk hangs."""
+    monkeypatch.setattr(threading, "excepthook", lambda _: None)  # suppress the traceback
+    switch = CancellationSwitch()
+    called = threading.Event()
+    released = threading.Event()
 
-    with switch.on_cancel(lambda: 1 / 0), switch.on_cancel(ended.wait), switch.on_cancel(called.set):
+    with switch.on_cancel(lambda: 1 / 0), switch.on_cancel(released.wait), switch.on_cancel(called.set):
         switch.cancel("SIGTERM")
         was_called = called.wait(60)
-    ended.set()
+    released.set()
 
     assert was_called
 
 
-def test_signal_handler_may_throw_it_anywhere() -> None:
-    """Also while the interrupted code is inside the switch itself."""
+def test_signal_handler_can_cancel_while_the_switch_is_locked() -> None:
     switch = CancellationSwitch()
     before = signal.signal(signal.SIGUSR1, lambda *_: switch.cancel("SIGUSR1"))
 
@@ -75,8 +80,8 @@ def test_signal_handler_may_throw_it_anywhere() -> None:
     assert switch.is_cancelled
 
 
-def test_log_has_one_json_line_for_each_event_from_its_level_on() -> None:
-    """Neither a value that JSON does not know nor a stream that is gone stops any work."""
+def test_logs_one_json_line_for_each_event_at_or_above_the_level() -> None:
+    """Logging must not raise for a value that is not JSON-serializable, or for a closed stream."""
     stream = io.StringIO()
     log = EventLog(stream, level="warning", format="json", clock=FakeClock())
 
@@ -86,14 +91,15 @@ def test_log_has_one_json_line_for_each_event_from_its_level_on() -> None:
     log.emit("d", level="error", place=PurePosixPath("/srv"))
 
     first, second = map(json.loads, stream.getvalue().splitlines())
-    head = {"timestamp": "2026-08-20T03:00:00.000Z", "level": "warning", "event": "c"}
-    assert (first, list(first)[:3]) == (head | {"cluster": "prod", "bytes": 3, "proven": None}, list(head))
+    common_fields = {"timestamp": "2026-08-20T03:00:00.000Z", "level": "warning", "event": "c"}
+    assert first == common_fields | {"cluster": "prod", "bytes": 3, "proven": None}
+    assert list(first)[:3] == list(common_fields)
     assert second["place"] == "PurePosixPath('/srv')"
     stream.close()
     log.emit("e", level="error")
 
 
-def test_text_is_one_line_whatever_a_value_holds() -> None:
+def test_text_log_escapes_control_characters() -> None:
     stream = io.StringIO()
 
     EventLog(stream, level="debug", format="text", clock=FakeClock()).emit("a.b", reason="no\x1b[2J\nroute", empty="")
@@ -101,45 +107,55 @@ def test_text_is_one_line_whatever_a_value_holds() -> None:
     assert stream.getvalue() == '2026-08-20T03:00:00.000Z info    a.b reason=no\\x1b[2J\\nroute empty=""\n'
 
 
-def test_what_an_answer_says_is_not_logged_as_well() -> None:
-    """Nobody reads a warning twice; what the answer does not say is still told."""
+def test_filtered_sink_drops_only_the_suppressed_events() -> None:
+    """Commands suppress the warnings that their output already includes."""
     events = RecordingEvents()
-    beside = FilteredEventSink(events, suppressed_events=frozenset({"snapshot.warning"}))
+    filtered = FilteredEventSink(events, suppressed_events=frozenset({"snapshot.warning"}))
 
-    beside.emit("snapshot.warning", level="warning", reason="x")
-    beside.emit("snapshot.not_discarded", level="warning", reason="y")
+    filtered.emit("snapshot.warning", level="warning", reason="x")
+    filtered.emit("snapshot.not_discarded", level="warning", reason="y")
 
-    assert [told.event for told in events.told] == ["snapshot.not_discarded"]
+    assert [record.event for record in events.told] == ["snapshot.not_discarded"]
 
 
-def test_system_clock_is_utc_and_never_goes_back() -> None:
+def test_system_clock_is_utc_and_monotonic() -> None:
     readings = [SystemClock().monotonic() for _ in range(100)]
 
-    assert (SystemClock().now().tzinfo, readings) == (UTC, sorted(readings))
+    assert SystemClock().now().tzinfo == UTC
+    assert readings == sorted(readings)
 
 
-STEPS = [(240, 5, False), (-240, 59, False), (240, 61, True), (3600, 1, True), (0.5, 1, True)]
-
-
-@pytest.mark.parametrize(("off", "lasts", "shows"), STEPS)
-def test_clock_of_a_service_shows_a_step_that_lasts_or_is_large(off: float, lasts: float, shows: bool) -> None:
-    """What is wrong for seconds would misdate what is recorded, and let schedules stand still until that time comes."""
-    machine, steady = FakeClock(), [0.0]
+@pytest.mark.parametrize(
+    ("step_seconds", "duration_seconds", "is_adopted"),
+    [
+        pytest.param(240, 5, False, id="brief step forward"),
+        pytest.param(-240, 59, False, id="brief step backward"),
+        pytest.param(240, 61, True, id="persistent step"),
+        pytest.param(3600, 1, True, id="large step"),
+        pytest.param(0.5, 1, True, id="small correction"),
+    ],
+)
+def test_service_clock_ignores_brief_steps_of_the_system_clock(
+    step_seconds: float, duration_seconds: float, is_adopted: bool
+) -> None:
+    """A briefly wrong clock would give records wrong timestamps, and suspend schedules until that time."""
+    machine = FakeClock()
+    steady = [0.0]
     clock = ServiceClock(machine, steady=lambda: steady[0])
-    true = machine.now()
+    start = machine.now()
 
-    machine.advance(off)
-    at_once = clock.now() - true
-    machine.advance(lasts)
-    steady[0] += lasts
-    then = clock.now() - true
+    machine.advance(step_seconds)
+    initial_offset = clock.now() - start
+    machine.advance(duration_seconds)
+    steady[0] += duration_seconds
+    final_offset = clock.now() - start
 
-    assert then == timedelta(seconds=lasts + (off if shows else 0))
-    assert at_once in (timedelta(0), timedelta(seconds=off))
+    assert final_offset == timedelta(seconds=duration_seconds + (step_seconds if is_adopted else 0))
+    assert initial_offset in (timedelta(0), timedelta(seconds=step_seconds))
 
 
-def test_tokens_are_48_bits_in_lowercase_hex_and_differ() -> None:
-    """They make snapshot ids unique."""
+def test_tokens_are_unique_48_bit_lowercase_hex_strings() -> None:
+    """Tokens make snapshot IDs unique."""
     tokens = {SystemTokens().token() for _ in range(1000)}
 
     assert len(tokens) == 1000
@@ -167,25 +183,25 @@ print(private_bytes() - before)
 """
 
 
-def test_freed_parts_leave_no_private_memory() -> None:
-    """Also after a large block was freed. Of ten parts between blocks that stay, only the blocks remain."""
-    done = subprocess.run([sys.executable, "-c", _FREE_AND_MEASURE], capture_output=True, text=True, check=True)
+def test_freed_buffers_are_returned_to_the_operating_system() -> None:
+    """This must work after a large block was freed, and for buffers that are allocated between live blocks."""
+    result = subprocess.run([sys.executable, "-c", _FREE_AND_MEASURE], capture_output=True, text=True, check=True)
 
-    assert int(done.stdout) < 5_000_000
-
-
-def test_port_is_handed_out_again_only_when_all_were() -> None:
-    """A server that is down finds its port as it left it."""
-    share = {"ETCD_DR_TEST_PORTS": "20000-20399"}  # far more than some other program may have taken
-    handed_out = [free_ports(60, environ=share) for _ in range(5)]
-    again = free_ports(200, environ=share)
-
-    assert len({port for ports in handed_out for port in ports}) == 5 * 60
-    assert len(set(again)) == 200
-    assert set(again) <= set(range(20000, 20400))
+    assert int(result.stdout) < 5_000_000
 
 
-def test_file_in_memory_has_no_name_and_is_closed_for_children() -> None:
+def test_ports_are_reused_only_after_the_range_is_exhausted() -> None:
+    """A stopped server must be able to restart on its port."""
+    environment = {"ETCD_DR_TEST_PORTS": "20000-20399"}  # large enough even if other programs use some ports
+    allocated = [free_ports(60, environ=environment) for _ in range(5)]
+    reused = free_ports(200, environ=environment)
+
+    assert len({port for ports in allocated for port in ports}) == 5 * 60
+    assert len(set(reused)) == 200
+    assert set(reused) <= set(range(20000, 20400))
+
+
+def test_memfd_is_readable_and_not_inherited() -> None:
     """Like os.memfd_create."""
     file = linux._memfd_create("a key")
     try:
@@ -197,8 +213,8 @@ def test_file_in_memory_has_no_name_and_is_closed_for_children() -> None:
         os.close(file)
 
 
-def test_file_is_copied_from_where_both_stand(tmp_path: Path) -> None:
-    """Like os.copy_file_range: 0 at the end of the source."""
+def test_copy_file_range_continues_at_the_current_offsets(tmp_path: Path) -> None:
+    """Like os.copy_file_range, it returns 0 at the end of the source."""
     (tmp_path / "old").write_bytes(b"0123456789")
 
     with (tmp_path / "old").open("rb") as source, (tmp_path / "new").open("wb") as target:
@@ -207,7 +223,7 @@ def test_file_is_copied_from_where_both_stand(tmp_path: Path) -> None:
     assert (tmp_path / "new").read_bytes() == b"0123456789"
 
 
-def test_process_is_signalled_by_its_handle() -> None:
+def test_signals_a_process_through_a_pidfd() -> None:
     """Like os.pidfd_open and signal.pidfd_send_signal."""
     with subprocess.Popen(["sleep", "60"]) as child:
         handle = linux._pidfd_open(child.pid)

@@ -1,4 +1,4 @@
-"""What becomes of a run of etcd's tools: their complaints, their member list, their end."""
+"""Running etcd's restore tools: error classification, the restored member list and cancellation."""
 
 from __future__ import annotations
 
@@ -21,16 +21,18 @@ from etcd_dr.errors import Cancelled, EtcdDrError, LocalStorageFull, SnapshotDam
 from etcd_dr.ports.programs import EtcdProgram, MemberRestoreRequest
 from fakes.etcd_database import EtcdDatabase
 
-ORDER = MemberRestoreRequest(Path("/s/a.db"), Path("/d/m1"), "m1", ("http://a:2380",), {"m1": ("http://a:2380",)}, "t")
+REQUEST = MemberRestoreRequest(
+    Path("/s/a.db"), Path("/d/m1"), "m1", ("http://a:2380",), {"m1": ("http://a:2380",)}, "t"
+)
 TOOL = EtcdProgram("etcdutl", Path("/opt/etcdutl"), EtcdVersion(3, 5, 30))
 
 
-def explained(output: str, *, status: int = 1) -> EtcdDrError:
-    return restore_error(ProgramResult(status, output.encode()), request=ORDER, tool=TOOL, directory="/d")
+def error_for_output(output: str, *, status: int = 1) -> EtcdDrError:
+    return restore_error(ProgramResult(status, output.encode()), request=REQUEST, tool=TOOL, directory="/d")
 
 
 @pytest.mark.parametrize(
-    ("output", "status", "kind"),
+    ("output", "status", "error_type"),
     [
         ("Error: snapshot missing hash but --skip-hash-check=false\n", 1, SnapshotDamaged),
         ("Error: expected sha256 [1 2], got [3 4]\n", 1, SnapshotDamaged),
@@ -43,73 +45,76 @@ def explained(output: str, *, status: int = 1) -> EtcdDrError:
         ("", -9, ToolFailed),
     ],
 )
-def test_complaint_becomes_the_error_of_who_is_at_fault(output: str, status: int, kind: type[EtcdDrError]) -> None:
-    """A full disk explains a panic of the database; what is unknown is the tool's own."""
-    assert type(explained(output, status=status)) is kind
+def test_classifies_a_failure_by_its_output_and_exit_status(
+    output: str, status: int, error_type: type[EtcdDrError]
+) -> None:
+    """A full disk takes precedence over a database panic. Unknown failures are attributed to the tool."""
+    assert type(error_for_output(output, status=status)) is error_type
 
 
-def test_unknown_failure_shows_the_tools_last_words() -> None:
-    """The end of a long output is kept, not its beginning."""
-    error = explained("x" * 5000 + "\nError: no idea\n")
+def test_unknown_failure_includes_the_end_of_the_output() -> None:
+    error = error_for_output("x" * 5000 + "\nError: no idea\n")
 
     assert error.message == "etcdutl snapshot restore exited with status 1: Error: no idea"
     assert len(str(error.context["output"])) <= 2000
 
 
-LEAVES_THE_LIST = """#!/bin/sh
+ETCDCTL_THAT_KEEPS_OLD_MEMBERS = """#!/bin/sh
 [ "$1" = version ] && echo "etcdctl version: 3.4.23" && exit
 snap="${4#--data-dir=}/member/snap"
 mkdir -p "$snap" && cp "$3" "$snap/db"
 """
 
 
-def test_members_of_before_do_not_stay_behind_etcdctl(tmp_path: Path) -> None:
-    """They would be members again with etcd 3.6. Everything else in the database stays as it is."""
-    source, program, data_dir = tmp_path / "saved.db", tmp_path / "etcdctl", tmp_path / "m1.etcd"
+def test_restore_with_etcdctl_replaces_the_old_members_and_keeps_the_keys(tmp_path: Path) -> None:
+    """Old entries in the database would become members again in etcd 3.6."""
+    source = tmp_path / "saved.db"
+    program = tmp_path / "etcdctl"
+    data_dir = tmp_path / "m1.etcd"
     database = EtcdDatabase.of_keys(100)
     database.members = tuple(Member(n, f"old{n}", (f"https://10.0.0.{n}:2380",), ()) for n in (1, 2, 3))
     source.write_bytes(database.to_bytes())
-    program.write_text(LEAVES_THE_LIST)
+    program.write_text(ETCDCTL_THAT_KEEPS_OLD_MEMBERS)
     program.chmod(0o755)
     cluster = {"m1": ("https://10.0.0.4:2380",), "m2": ("https://10.0.0.5:2380", "https://10.0.0.5:2381")}
-    order = MemberRestoreRequest(source, data_dir, "m1", cluster["m1"], cluster, token="new")
+    request = MemberRestoreRequest(source, data_dir, "m1", cluster["m1"], cluster, token="new")
 
     restorer = EtcdutlRestorer(InstalledPrograms([tmp_path]))
-    restorer.restore(order, server=EtcdVersion(3, 4, 23), cancellation=CancellationSwitch())
+    restorer.restore(request, server=EtcdVersion(3, 4, 23), cancellation=CancellationSwitch())
 
-    found, before = (boltdb.examine(path, with_hash_kv=True) for path in (data_dir / MEMBER_DATABASE_PATH, source))
-    assert found.is_intact
-    assert found.status is not None
+    restored, before = (boltdb.examine(path, with_hash_kv=True) for path in (data_dir / MEMBER_DATABASE_PATH, source))
+    assert restored.is_intact
+    assert restored.status is not None
     assert before.status is not None
     _, ids = expected_ids(cluster, "new")
-    assert {member.id: (member.name, member.peer_urls) for member in found.status.members} == {
+    assert {member.id: (member.name, member.peer_urls) for member in restored.status.members} == {
         ids[name]: (name, urls) for name, urls in cluster.items()
     }
-    assert found.status.hash_kv == before.status.hash_kv
+    assert restored.status.hash_kv == before.status.hash_kv
 
 
 def test_cancelling_kills_a_tool_that_hangs(tmp_path: Path) -> None:
-    """The call returns when the program is gone, not when it would have finished."""
-    said, never = tmp_path / "said", tmp_path / "never"
-    os.mkfifo(said)
-    os.mkfifo(never)
+    pid_pipe = tmp_path / "pid"
+    blocking_pipe = tmp_path / "blocking"
+    os.mkfifo(pid_pipe)
+    os.mkfifo(blocking_pipe)
     cancellation = CancellationSwitch()
     pids: list[int] = []
 
     def cancel_once_started() -> None:
-        pids.append(int(said.read_text()))
+        pids.append(int(pid_pipe.read_text()))
         cancellation.cancel("SIGTERM")
 
     watcher = threading.Thread(target=cancel_once_started)
     watcher.start()
     with pytest.raises(Cancelled, match="SIGTERM"):
-        run_program(["sh", "-c", f"echo $$ > {said}; exec cat {never}"], cancellation=cancellation)
+        run_program(["sh", "-c", f"echo $$ > {pid_pipe}; exec cat {blocking_pipe}"], cancellation=cancellation)
     watcher.join()
 
     with pytest.raises(ProcessLookupError):
         os.kill(pids[0], 0)
 
 
-def test_program_that_is_gone_is_a_missing_tool(tmp_path: Path) -> None:
+def test_missing_program_raises_tool_missing(tmp_path: Path) -> None:
     with pytest.raises(ToolMissing):
         run_program([str(tmp_path / "etcdutl")], cancellation=CancellationSwitch())

@@ -1,4 +1,4 @@
-"""Pages of the documentation are found by what a person has at hand: a name, a path, an alert, a question."""
+"""Finding pages of the manual by name, path, alert or question."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Learners are promoted; [the way](../README.md#recover) back, and [quorum](runboo
 
 Every step is written down.
 
-### Where it lies
+### Its location
 
 | setting | means |
 | --- | --- |
@@ -45,7 +45,7 @@ One recovery at a time.
 """
 
 
-installed = cache(Manual.installed)
+installed_manual = cache(Manual.installed)
 """The pages of this checkout."""
 
 
@@ -65,7 +65,7 @@ def test_pages_come_before_runbooks_with_their_titles(manual: Manual) -> None:
     assert [page.title for page in manual.pages] == ["How a recovery runs", "Runbooks", "All alerts", "Quorum is lost"]
 
 
-NAMES = {
+QUERIES_BY_PAGE = {
     "recovery": ["recovery", "docs/recovery.md"],
     "runbooks": ["docs/runbooks/README.md"],
     "runbooks/quorum": ["quorum", "runbooks/quorum.md", "EtcdDRQuorumLost"],
@@ -73,54 +73,54 @@ NAMES = {
 }
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", QUERIES_BY_PAGE)
 def test_page_is_found_by_a_name_a_path_a_link_or_an_alert(manual: Manual, name: str) -> None:
-    for word in NAMES[name]:
-        assert [manual.page(word).name] == [page.name for page in manual.find(word)] == [name]
+    for query in QUERIES_BY_PAGE[name]:
+        assert [manual.page(query).name] == [page.name for page in manual.find(query)] == [name]
 
 
-def test_section_has_all_that_stands_below_its_heading(manual: Manual) -> None:
+def test_section_includes_its_subsections(manual: Manual) -> None:
     section = manual.page("recovery/the-journal")
 
     assert section.text.startswith("# The journal\n\nEvery step")
-    assert "\n## Where it lies\n" in section.text
+    assert "\n## Its location\n" in section.text
     assert section.text.endswith("## no heading\n```\n")
 
 
-def test_question_is_answered_by_a_section_or_by_a_choice(manual: Manual) -> None:
-    """Endings and typos do not matter, and what fits equally well is left to the reader."""
+def test_search_returns_the_best_matching_sections(manual: Manual) -> None:
+    """The search tolerates inflections and typos, and returns all equally good matches."""
 
-    def found(question: str) -> list[str]:
+    def search(question: str) -> list[str]:
         return sorted(page.name for page in manual.find(question))
 
-    assert found("journal") == found("what are journals?") == found("jurnal") == ["recovery/the-journal"]
-    assert found("promoting a learner") == ["recovery"]
-    assert found("state_dir") == found("what is state_dir for") == ["recovery/where-it-lies"]
-    assert found("the lock of the journal") == ["recovery/the-journal", "recovery/the-lock"]
+    assert search("journal") == search("what are journals?") == search("jurnal") == ["recovery/the-journal"]
+    assert search("promoting a learner") == ["recovery"]
+    assert search("state_dir") == search("what is state_dir for") == ["recovery/its-location"]
+    assert search("the lock of the journal") == ["recovery/the-journal", "recovery/the-lock"]
 
 
-@pytest.mark.parametrize("word", ["nothing-like-it", "runbooks/nothing", "nosuchpage", "", "of the", "a b c"])
-def test_what_no_page_is_about_is_refused(manual: Manual, word: str) -> None:
-    """Scripts rely on the status, and a guess would be worse than none."""
+@pytest.mark.parametrize("query", ["nothing-like-it", "runbooks/nothing", "nosuchpage", "", "of the", "a b c"])
+def test_query_without_a_match_is_a_usage_error(manual: Manual, query: str) -> None:
+    """Scripts rely on the exit status, and an unrelated page would be misleading."""
     with pytest.raises(UsageError) as raised:
-        manual.find(word)
+        manual.find(query)
 
     assert raised.value.next_step.endswith("etcd-dr docs")
 
 
-def test_link_to_what_does_not_come_along_is_an_address(manual: Manual) -> None:
-    """A wheel and an image have the pages alone."""
+def test_links_to_unpackaged_files_point_to_github(manual: Manual) -> None:
+    """The wheel and the image contain only the pages."""
     assert "[the way](https://github.com/etcd-dr/etcd-dr/blob/main/README.md#recover)" in manual.page("recovery").text
     assert "(runbooks/quorum.md)" in manual.page("recovery").text
     assert "(https://github.com/etcd-dr/etcd-dr/blob/main/docs/images/page.png)" in manual.page("quorum").text
 
 
-def test_link_to_a_page_is_shown_as_a_name_that_the_command_accepts(manual):
+def test_link_to_a_page_is_shown_as_a_name_that_the_command_accepts(manual: Manual) -> None:
     assert "[quorum](runbooks/quorum.md)" in manual.page("reference/alerts").text
 
 
-def test_program_that_was_packed_without_its_pages_says_so(tmp_path: Path) -> None:
-    """An empty list would look like an answer."""
+def test_reports_an_installation_without_the_manual(tmp_path: Path) -> None:
+    """An empty list of pages would hide the problem."""
     with pytest.raises(FileUnreadable) as raised:
         Manual.installed(tmp_path / "lib" / "etcd_dr")
 
@@ -128,36 +128,94 @@ def test_program_that_was_packed_without_its_pages_says_so(tmp_path: Path) -> No
     assert "wheel" in raised.value.next_step
 
 
-def test_every_alert_has_its_page() -> None:
+def test_every_alert_has_a_runbook() -> None:
     alerts = re.findall(r"- alert: (\w+)", RULES.read_text())
 
     assert len(alerts) > 30
-    assert {installed().page(alert).name.partition("/")[0] for alert in alerts} == {"runbooks"}
+    assert {installed_manual().page(alert).name.partition("/")[0] for alert in alerts} == {"runbooks"}
 
 
-RELEASED_NAMES = """
-    adr alerts another-bucket architecture benchmarks break-glass-kit certificates changes cli coming-from-talos-backup
-    companions configuration contents control-planes cost dashboards decisions divergence doctor drills etcd-releases
-    exit-statuses findings health high-availability how-it-works image import install json-output kubernetes lost-key
-    mass-deletion members metrics new-cluster notifications objectives objects operator pods quorum reader recovery
-    releasing replicas report restore retention runbooks security signatures snapshots space status-page store
-    stored-format stored-records stores talos talos-recovery upgrades upkeep watching
-"""
+RELEASED_NAMES = [
+    "adr",
+    "alerts",
+    "another-bucket",
+    "architecture",
+    "benchmarks",
+    "break-glass-kit",
+    "certificates",
+    "changes",
+    "cli",
+    "coming-from-talos-backup",
+    "companions",
+    "configuration",
+    "contents",
+    "control-planes",
+    "cost",
+    "dashboards",
+    "decisions",
+    "divergence",
+    "doctor",
+    "drills",
+    "etcd-releases",
+    "exit-statuses",
+    "findings",
+    "health",
+    "high-availability",
+    "how-it-works",
+    "image",
+    "import",
+    "install",
+    "json-output",
+    "kubernetes",
+    "lost-key",
+    "mass-deletion",
+    "members",
+    "metrics",
+    "new-cluster",
+    "notifications",
+    "objectives",
+    "objects",
+    "operator",
+    "pods",
+    "quorum",
+    "reader",
+    "recovery",
+    "releasing",
+    "replicas",
+    "report",
+    "restore",
+    "retention",
+    "runbooks",
+    "security",
+    "signatures",
+    "snapshots",
+    "space",
+    "status-page",
+    "store",
+    "stored-format",
+    "stored-records",
+    "stores",
+    "talos",
+    "talos-recovery",
+    "upgrades",
+    "upkeep",
+    "watching",
+]
 
 
-@pytest.mark.parametrize("name", RELEASED_NAMES.split())
-def test_page_name_of_an_earlier_release_is_accepted(name):
-    page = installed().page(name)
+@pytest.mark.parametrize("name", RELEASED_NAMES)
+def test_page_name_of_an_earlier_release_is_accepted(name: str) -> None:
+    page = installed_manual().page(name)
 
-    assert installed().find(name) == [page]
+    assert installed_manual().find(name) == [page]
     assert page.name.rpartition("/")[2] == name
     assert page.text.startswith("# ")
     assert len(page.text.splitlines()) > 2
     assert "\n# " not in re.sub(r"```.*?```", "", page.text, flags=re.DOTALL)
 
 
-def test_every_former_name_shows_its_target():
-    manual = installed()
+def test_every_former_name_shows_its_target() -> None:
+    manual = installed_manual()
 
     for name, target in manual.former_names.items():
         page_name, _, heading = target.partition("#")
@@ -165,17 +223,18 @@ def test_every_former_name_shows_its_target():
 
 
 @pytest.mark.parametrize("name", ["recovery/the-lock", "recovery.md#the-lock", "docs/recovery.md#the-lock"])
-def test_former_section_is_found_on_another_page(name):
-    section = installed().page(name)
+def test_former_section_is_found_on_another_page(name: str) -> None:
+    section = installed_manual().page(name)
 
-    assert (section.name, section.page_title) == ("recovery/the-lock", installed().page("resume-a-recovery").title)
-
-
-def test_keywords_belong_to_existing_pages():
-    assert installed().keywords.keys() <= {page.name for page in installed().pages}
+    assert section.name == "recovery/the-lock"
+    assert section.page_title == installed_manual().page("resume-a-recovery").title
 
 
-def navigation_paths(entry):
+def test_keywords_belong_to_existing_pages() -> None:
+    assert installed_manual().keywords.keys() <= {page.name for page in installed_manual().pages}
+
+
+def navigation_paths(entry: str | list | dict) -> list[str]:
     """Return the file paths in an entry of the site's navigation, in order."""
     if isinstance(entry, str):
         return [entry]
@@ -183,23 +242,23 @@ def navigation_paths(entry):
     return [path for child in children for path in navigation_paths(child)]
 
 
-def test_site_navigation_lists_every_page_once():
+def test_site_navigation_lists_every_page_once() -> None:
     navigation = yaml.load((ROOT / "mkdocs.yml").read_text(), yaml.BaseLoader)["nav"]
     files = [file.relative_to(ROOT / "docs").as_posix() for file in (ROOT / "docs").rglob("*.md")]
 
     assert sorted(navigation_paths(navigation)) == sorted(files)
 
 
-def test_index_pages_match_the_site_navigation():
+def test_index_pages_match_the_site_navigation() -> None:
     navigation = yaml.load((ROOT / "mkdocs.yml").read_text(), yaml.BaseLoader)["nav"]
     expected = [path for path in navigation_paths(navigation) if not path.endswith("README.md")]
 
-    listed = [f"{page.name}.md" for _, pages in installed().contents() for page in pages]
+    listed = [f"{page.name}.md" for _, pages in installed_manual().contents() for page in pages]
 
     assert listed == expected
 
 
-QUESTIONS = {
+QUESTIONS_BY_PAGE = {
     "restore": ["restore"],
     "recovery": ["recvoery"],
     "outage": ["etcd is down", "outage"],
@@ -247,16 +306,18 @@ QUESTIONS = {
     "reference/exit-statuses": ["exit code"],
     "reference/json-output": ["json output"],
 }
-"""Pages and sections, with how people ask for them."""
 
 
-@pytest.mark.parametrize("name", QUESTIONS)
-def test_page_is_shown_at_once_or_first_in_a_choice(name: str) -> None:
-    assert [each for each in QUESTIONS[name] if not f"{installed().find(each)[0].name}/".startswith(f"{name}/")] == []
+@pytest.mark.parametrize("name", QUESTIONS_BY_PAGE)
+def test_best_match_is_the_expected_page_or_one_of_its_sections(name: str) -> None:
+    for question in QUESTIONS_BY_PAGE[name]:
+        best_match = installed_manual().find(question)[0]
+
+        assert f"{best_match.name}/".startswith(f"{name}/"), question
 
 
-def test_command_lists_pages_by_section_and_takes_questions_as_they_come(tmp_path: Path) -> None:
-    """Somebody whose cluster is down reads the first lines only. An option is a question, too."""
+def test_command_lists_outage_pages_first_and_searches_for_words_and_options(tmp_path: Path) -> None:
+    """During an outage, users read only the first lines."""
     docs = partial(CommandLine(tmp_path), "docs")
 
     assert docs().out.startswith("In an outage:\n  outage ")
@@ -264,9 +325,11 @@ def test_command_lists_pages_by_section_and_takes_questions_as_they_come(tmp_pat
     assert "--keep-last" in docs("--keep-last").out
     assert "--store" in docs("--store", "-o", "json").document["text"]
     first, *others = (page["name"] for page in docs("--at", "-o", "json").document["pages"])
-    assert (0 < len(others) < 6, f"etcd-dr docs {first}" in docs("--at").out) == (True, True)
+    assert 0 < len(others) < 6
+    assert f"etcd-dr docs {first}" in docs("--at").out
     page = docs(first, "-o", "json").document
-    assert (page["name"], page["text"]) == (first, docs(first, environment={"PAGER": "false"}).out)
+    assert page["name"] == first
+    assert page["text"] == docs(first, environment={"PAGER": "false"}).out
 
 
 def test_command_reports_words_that_no_page_mentions(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""What etcd's pages mean, and that nothing which is not such a page gets through as one."""
+"""Parsing the responses of etcd's HTTP endpoints, and rejecting responses from other servers."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ process_start_time_seconds 1.79537719011e+09
 """
 
 
-def page(body: str | bytes, *, status: int = 200, date: str | None = None) -> MemberHttpResponse:
+def response(body: str | bytes, *, status: int = 200, date: str | None = None) -> MemberHttpResponse:
     return MemberHttpResponse(status, body.encode() if isinstance(body, str) else body, date)
 
 
@@ -56,35 +56,37 @@ def page(body: str | bytes, *, status: int = 200, date: str | None = None) -> Me
         ('{"health":true}', True, ""),
     ],
 )
-def test_health_is_read_in_the_forms_of_all_versions(body: str, is_healthy: bool, reason: str) -> None:
-    """3.4 gives no reason; the flag is a text."""
-    health = read_health(page(body))
+def test_parses_the_health_response_of_every_etcd_version(body: str, is_healthy: bool, reason: str) -> None:
+    """etcd 3.4 omits the reason, and etcd encodes `health` as a string."""
+    health = read_health(response(body))
 
-    assert (health.is_healthy, health.reason) == (is_healthy, reason)
+    assert health.is_healthy == is_healthy
+    assert health.reason == reason
 
 
 @pytest.mark.parametrize("body", ["", "ok", "[]", "1", '{"healthy":"true"}', "{" * 5000, "\xff"])
-def test_other_documents_are_not_taken_for_health(body: str) -> None:
-    """A proxy's error page must not read as "unhealthy", let alone as "healthy"."""
+def test_rejects_a_malformed_health_response(body: str) -> None:
+    """The error page of a proxy must not be interpreted as either healthy or unhealthy."""
     with pytest.raises(MalformedResponse):
-        read_health(page(body))
+        read_health(response(body))
 
 
-def test_failed_checks_are_named() -> None:
-    """The names are what a person looks for."""
+def test_reports_the_names_of_failed_checks() -> None:
     body = "[+]serializable_read ok\n[-]linearizable_read failed: timeout\n[-]data_corruption failed: alarm\n"
 
-    checks = read_checks(page(body, status=503))
+    checks = read_checks(response(body, status=503))
 
-    assert (checks.is_passed, checks.failed) == (False, ("linearizable_read", "data_corruption"))
-    assert read_checks(page("ok\n")).is_passed
+    assert checks.is_passed is False
+    assert checks.failed == ("linearizable_read", "data_corruption")
+    assert read_checks(response("ok\n")).is_passed
 
 
-def test_metrics_give_what_rules_read_and_nothing_else() -> None:
-    """Ids are numbers, flags are booleans, histograms are cumulative buckets."""
-    metrics = read_metrics(page(METRICS))
+def test_parses_the_metrics_that_health_checks_use() -> None:
+    metrics = read_metrics(response(METRICS))
 
-    assert (metrics.version, metrics.has_leader, metrics.leader_changes) == ("3.5.30", True, 3.0)
+    assert metrics.version == "3.5.30"
+    assert metrics.has_leader is True
+    assert metrics.leader_changes == 3.0
     assert metrics.db_quota_bytes == 2 << 30
     assert metrics.compact_revision == 41
     assert metrics.active_peers == {0xBB: True, 0x8E9E05C52164694D: False}
@@ -111,44 +113,44 @@ def test_metrics_give_what_rules_read_and_nothing_else() -> None:
         b"etcd_server_has_leader \xff\n",
     ],
 )
-def test_other_texts_are_not_taken_for_metrics(body: str | bytes) -> None:
-    """Also another program's metrics: without one of etcd's there is nothing to judge."""
+def test_rejects_malformed_metrics_and_metrics_of_other_programs(body: str | bytes) -> None:
     with pytest.raises(MalformedResponse):
-        read_metrics(page(body))
+        read_metrics(response(body))
 
 
-def test_numbers_that_are_none_are_left_out() -> None:
-    """NaN and infinity are valid Prometheus values, and no quota."""
+def test_ignores_metrics_that_are_not_finite() -> None:
+    """NaN and infinity are valid in Prometheus, but meaningless for these metrics."""
     metrics = read_metrics(
-        page("etcd_server_quota_backend_bytes +Inf\netcd_server_proposals_pending NaN\nprocess_start_time_seconds 1\n")
+        response(
+            "etcd_server_quota_backend_bytes +Inf\netcd_server_proposals_pending NaN\nprocess_start_time_seconds 1\n"
+        )
     )
 
-    assert (metrics.db_quota_bytes, metrics.proposals_pending) == (None, None)
+    assert metrics.db_quota_bytes is None
+    assert metrics.proposals_pending is None
 
 
 @given(st.binary(max_size=400))
-def test_no_page_brings_anything_but_a_value_or_malformed(body: bytes) -> None:
-    """What arrives is another party's bytes."""
+def test_arbitrary_bytes_raise_only_malformed_response(body: bytes) -> None:
     for read in (read_health, read_checks, read_metrics):
         try:
-            read(page(body))
+            read(response(body))
         except MalformedResponse:
             continue
 
 
 @given(st.floats(-1e6, 1e6), st.floats(0, 3))
-def test_true_offset_lies_within_the_resolution(offset: float, seconds: float) -> None:
-    """Date has whole seconds and was written somewhere in the round trip; the reading says how much that leaves."""
+def test_clock_offset_is_accurate_within_the_reported_resolution(offset: float, seconds: float) -> None:
+    """The Date header has a resolution of one second, and is written at an unknown time during the round trip."""
     written_at = NOON + timedelta(seconds=offset) - timedelta(seconds=seconds / 2)
     header = format_datetime(written_at.replace(microsecond=0), usegmt=True)
 
-    reading = read_clock(page("", date=header), ended_at=NOON, seconds=seconds)
+    reading = read_clock(response("", date=header), ended_at=NOON, seconds=seconds)
 
     assert reading is not None
     assert abs(reading.offset_seconds - offset) <= reading.resolution_seconds + 1e-6
 
 
 @pytest.mark.parametrize("date", [None, "", "yesterday", "Thu, 99 Aug 2026 12:00:00 GMT"])
-def test_missing_or_unreadable_date_is_no_reading(date: str | None) -> None:
-    """A guess would be worse."""
-    assert read_clock(page("", date=date), ended_at=NOON, seconds=0) is None
+def test_missing_or_invalid_date_header_gives_no_clock_reading(date: str | None) -> None:
+    assert read_clock(response("", date=date), ended_at=NOON, seconds=0) is None

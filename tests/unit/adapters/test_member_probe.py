@@ -1,4 +1,4 @@
-"""The real probe against servers that do what no healthy member does."""
+"""The HTTP member probe against servers that misbehave."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ from cryptography.hazmat.primitives import serialization
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
-from etcd_dr.adapters.member_probe import HttpMemberProbe
+from etcd_dr.adapters.member_probe import HttpConnection, HttpMemberProbe
+from etcd_dr.adapters.member_responses import MemberHttpResponse
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.members.observation import CertificateRole, HttpHealth, HttpProbe
+from fakes.clock import FakeClock
 from fakes.etcd_section import etcd_section
 from fakes.loopback import listening, server_tls
 from real.peers.page_server import Answer, PageServer, response
 
 METRICS = "etcd_server_has_leader 1\n"
-GOOD = {
+HEALTHY_RESPONSES = {
     "/livez": response("ok"),
     "/metrics": response(METRICS),
     "/debug/vars": response('{"cmdline":["etcd","--name=m1"]}'),
@@ -29,46 +31,55 @@ GOOD = {
     "/health": response('{"health":"true"}'),
     "/readyz?verbose": response("ok"),
 }
-NOW, DAY = datetime.now(UTC), timedelta(days=1)
-PATIENT = 60.0  # for members that answer: no pause of the machine should be long enough
+NOW = datetime.now(UTC)
+DAY = timedelta(days=1)
+LONG_DEADLINE = 60.0  # long enough for a responsive server on an overloaded machine
 
 
-class HeldUpClock:
-    """The machine's clock, for a process that stands still for twenty seconds whenever it looks at the time of day."""
+class StallingClock:
+    """The system clock of a process that stalls for 20 seconds whenever it reads the wall time."""
 
     def __init__(self) -> None:
         self._clock = SystemClock()
-        self._stood_seconds = 0.0
+        self._stalled_seconds = 0.0
 
     def now(self) -> datetime:
-        self._stood_seconds += 20
-        return self._clock.now() + timedelta(seconds=self._stood_seconds)
+        self._stalled_seconds += 20
+        return self._clock.now() + timedelta(seconds=self._stalled_seconds)
 
     def monotonic(self) -> float:
-        return self._clock.monotonic() + self._stood_seconds
+        return self._clock.monotonic() + self._stalled_seconds
 
 
-def serving(**changed: bytes | None) -> Answer:
-    """Answer well, but for the pages that are named."""
-    pages: dict[str, bytes | None] = {**GOOD, **{f"/{name}": body for name, body in changed.items()}}
+def healthy_except(**overrides: bytes | None) -> Answer:
+    """Return a handler for a healthy member, with overrides by endpoint name.
+
+    An endpoint set to None never responds.
+    """
+    pages: dict[str, bytes | None] = {**HEALTHY_RESPONSES, **{f"/{name}": body for name, body in overrides.items()}}
     return lambda path: pages.get(path, pages.get(path.partition("?")[0]))
 
 
-def probe(tls: TlsFiles | None = None, *, clock: Any = None, **fields: object) -> HttpMemberProbe:
+def make_probe(tls: TlsFiles | None = None, *, clock: Any = None, **fields: object) -> HttpMemberProbe:
     return HttpMemberProbe(etcd_section(["https://unused:2379"], tls, **fields), clock=clock or SystemClock())
 
 
-def visit(
-    answer: Answer, by: HttpMemberProbe | None = None, *, shows: TlsFiles | None = None, deadline: float = PATIENT
+def probe_server(
+    handler: Answer,
+    probe: HttpMemberProbe | None = None,
+    *,
+    server_files: TlsFiles | None = None,
+    deadline: float = LONG_DEADLINE,
 ) -> HttpProbe:
-    """Visit a server that answers so; with a certificate to show, it asks for ours."""
-    with PageServer(answer, tls=shows and server_tls(shows, verify_mode=ssl.CERT_REQUIRED)) as server:
-        return (by or probe()).probe_http(server.url, deadline=deadline)
+    """Start a server and probe it. With `server_files`, the server uses TLS and requires a client certificate."""
+    with PageServer(handler, tls=server_files and server_tls(server_files, verify_mode=ssl.CERT_REQUIRED)) as server:
+        return (probe or make_probe()).probe_http(server.url, deadline=deadline)
 
 
-def failures(seen: HttpProbe) -> str:
-    """Return the codes of /livez, /metrics, /health and /readyz; `ok` for a page that was read."""
-    return " ".join(each.failure_code or "ok" for each in (seen.live, seen.metrics, seen.health, seen.ready))
+def failure_codes(result: HttpProbe) -> dict[str, str]:
+    """Return the failure code of each endpoint that failed."""
+    endpoints = {"/livez": result.live, "/metrics": result.metrics, "/health": result.health, "/readyz": result.ready}
+    return {path: endpoint.failure_code for path, endpoint in endpoints.items() if endpoint.failure_code}
 
 
 @pytest.fixture
@@ -76,171 +87,210 @@ def authority(tmp_path: Path) -> LocalAuthority:
     return LocalAuthority(tmp_path / "pki", valid_from=NOW - 9 * DAY, valid_until=NOW + 9 * DAY)
 
 
-def test_one_connection_serves_all_pages_in_the_order_in_which_they_need_more_of_the_cluster() -> None:
-    """503 is how etcd says no."""
-    with PageServer(serving(health=response('{"health":"false","reason":"ALARM NOSPACE"}', status=503))) as server:
-        seen = probe().probe_http(server.url, deadline=PATIENT)
+def test_requests_local_endpoints_before_endpoints_that_need_quorum() -> None:
+    """Status 503 is a valid response, with which etcd reports that it is unhealthy."""
+    with PageServer(
+        healthy_except(health=response('{"health":"false","reason":"ALARM NOSPACE"}', status=503))
+    ) as server:
+        result = make_probe().probe_http(server.url, deadline=LONG_DEADLINE)
 
-    assert (server.requests, failures(seen)) == (list(GOOD), "ok ok ok ok")
-    assert (seen.versions.value, seen.command_line.value) == (StoredVersions("3.5.0", "3.5.0"), ("etcd", "--name=m1"))
-    assert seen.health.value == HttpHealth(is_healthy=False, reason="ALARM NOSPACE")
-
-
-LONG = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n"
-
-
-@pytest.mark.parametrize(
-    ("answer", "codes"),
-    [
-        pytest.param(
-            serving(metrics=response("<html>"), health=response("no")),
-            "ok http.malformed http.malformed ok",
-            id="wrong pages fail alone",
-        ),
-        pytest.param(serving(metrics=response("no", status=401)), "ok http.401 ok ok", id="not allowed"),
-        pytest.param(serving(metrics=response("no", status=404)), "ok http.404 ok ok", id="not there"),
-        pytest.param(serving(metrics=response("no", status=500)), "ok http.500 ok ok", id="broken"),
-        pytest.param(
-            serving(metrics=LONG + bytes(9 << 20)), "ok etcd etcd etcd", id="an endless page does not fill our memory"
-        ),
-        pytest.param(
-            lambda _: b"220 mail.example ESMTP\r\n", "etcd etcd etcd etcd", id="some other service listens there"
-        ),
-    ],
-)
-def test_each_page_fails_with_its_own_code(answer: Answer, codes: str) -> None:
-    seen = visit(answer)
-
-    assert failures(seen) == codes
-    assert seen.clock.is_known is seen.live.is_known
+    assert server.requests == list(HEALTHY_RESPONSES)
+    assert failure_codes(result) == {}
+    assert result.versions.value == StoredVersions("3.5.0", "3.5.0")
+    assert result.command_line.value == ("etcd", "--name=m1")
+    assert result.health.value == HttpHealth(is_healthy=False, reason="ALARM NOSPACE")
 
 
-def test_connection_that_is_closed_after_a_page_is_not_made_again_behind_the_budgets_back() -> None:
-    with PageServer(serving(livez=response("ok", headers="Connection: close"))) as server:
-        seen = probe().probe_http(server.url, deadline=PATIENT)
-
-    assert (server.requests, seen.live.is_known, seen.metrics.failure is not None) == (["/livez"], True, True)
+HUGE_RESPONSE_HEADER = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n"
 
 
 @pytest.mark.parametrize(
-    ("answer", "codes"),
+    ("handler", "codes"),
     [
-        pytest.param(serving(health=None), "ok ok etcd.timeout etcd.timeout", id="a page that never comes"),
         pytest.param(
-            serving(metrics=LONG.replace(b"9" * 8, b"") + b"only this"),
-            "ok" + " etcd.timeout" * 3,
-            id="a body that stops",
+            healthy_except(metrics=response("<html>"), health=response("no")),
+            {"/metrics": "http.malformed", "/health": "http.malformed"},
+            id="malformed responses",
+        ),
+        pytest.param(healthy_except(metrics=response("no", status=401)), {"/metrics": "http.401"}, id="unauthorized"),
+        pytest.param(healthy_except(metrics=response("no", status=404)), {"/metrics": "http.404"}, id="not found"),
+        pytest.param(healthy_except(metrics=response("no", status=500)), {"/metrics": "http.500"}, id="server error"),
+        pytest.param(
+            healthy_except(metrics=HUGE_RESPONSE_HEADER + bytes(9 << 20)),
+            {"/metrics": "etcd", "/health": "etcd", "/readyz": "etcd"},
+            id="response exceeds the size limit",
+        ),
+        pytest.param(
+            lambda _: b"220 mail.example ESMTP\r\n",
+            {"/livez": "etcd", "/metrics": "etcd", "/health": "etcd", "/readyz": "etcd"},
+            id="not an HTTP server",
         ),
     ],
 )
-def test_deadline_ends_a_visit_and_what_came_before_is_kept(answer: Answer, codes: str) -> None:
-    """On a busy machine the deadline has to come later."""
-    assert any(failures(visit(answer, deadline=deadline)) == codes for deadline in (0.5, 5.0, 50.0))
+def test_each_endpoint_has_its_own_failure_code(handler: Answer, codes: dict[str, str]) -> None:
+    result = probe_server(handler)
+
+    assert failure_codes(result) == codes
+    assert result.clock.is_known is result.live.is_known
 
 
-def test_deadline_is_for_all_pages_together() -> None:
-    assert visit(serving(), probe(clock=HeldUpClock()), deadline=30).ready.failure_code == "etcd.timeout"
+def test_does_not_reconnect_after_the_server_closes_the_connection() -> None:
+    """An implicit reconnection would not use TLS."""
+    with PageServer(healthy_except(livez=response("ok", headers="Connection: close"))) as server:
+        result = make_probe().probe_http(server.url, deadline=LONG_DEADLINE)
+
+    assert server.requests == ["/livez"]
+    assert result.live.is_known is True
+    assert result.metrics.failure is not None
+
+
+@pytest.mark.parametrize(
+    ("handler", "timed_out_paths"),
+    [
+        pytest.param(healthy_except(health=None), ["/health", "/readyz"], id="no response"),
+        pytest.param(
+            healthy_except(metrics=b"HTTP/1.1 200 OK\r\nContent-Length: 999\r\n\r\nonly this"),
+            ["/metrics", "/health", "/readyz"],
+            id="stalled body",
+        ),
+    ],
+)
+def test_timeout_keeps_the_results_of_earlier_endpoints(
+    monkeypatch: pytest.MonkeyPatch, handler: Answer, timed_out_paths: list[str]
+) -> None:
+    """Only the stalled request gets a short timeout, so the result does not depend on the machine's speed."""
+    clock = FakeClock()
+    real_get = HttpConnection.get
+
+    def get(connection: HttpConnection, path: str, *, limit_bytes: int) -> MemberHttpResponse:
+        if path == timed_out_paths[0]:
+            clock.advance(LONG_DEADLINE - 0.5)
+        return real_get(connection, path, limit_bytes=limit_bytes)
+
+    monkeypatch.setattr(HttpConnection, "get", get)
+
+    result = probe_server(handler, make_probe(clock=clock))
+
+    assert failure_codes(result) == dict.fromkeys(timed_out_paths, "etcd.timeout")
+
+
+def test_deadline_applies_to_all_endpoints_together() -> None:
+    assert (
+        probe_server(healthy_except(), make_probe(clock=StallingClock()), deadline=30).ready.failure_code
+        == "etcd.timeout"
+    )
 
 
 @pytest.mark.parametrize("skew", [-90.0, 0.0, 45.0])
-def test_clock_of_the_other_side_is_measured_within_the_resolution_that_is_stated(skew: float) -> None:
-    begun = time.monotonic()
+def test_clock_skew_is_accurate_within_the_reported_resolution(skew: float) -> None:
+    started_at = time.monotonic()
 
-    reading = visit(lambda _: response("ok", skew_seconds=skew)).clock.value
+    reading = probe_server(lambda _: response("ok", skew_seconds=skew)).clock.value
 
     assert reading is not None
     assert abs(reading.offset_seconds - skew) <= reading.resolution_seconds + 0.05
-    assert 0.5 <= reading.resolution_seconds <= 0.5 + (time.monotonic() - begun) / 2  # Date's, and half a round trip
+    # The resolution is half a second for the Date header, plus half of the round trip.
+    assert 0.5 <= reading.resolution_seconds <= 0.5 + (time.monotonic() - started_at) / 2
 
 
-def test_pause_of_our_own_is_no_difference_of_clocks_and_without_a_date_there_is_no_reading() -> None:
-    """Between the end of a page and the look at our clock there may be any time; what is told stays true."""
-    held_up = probe(clock=HeldUpClock())
+def test_local_stall_is_not_reported_as_clock_skew() -> None:
+    """Any amount of time can pass between receiving the response and reading the local clock."""
+    probe = make_probe(clock=StallingClock())
 
-    reading = visit(
-        lambda path: response("ok", date="" if path == "/livez" else None), held_up, deadline=600
+    reading = probe_server(
+        lambda path: response("ok", date="" if path == "/livez" else None), probe, deadline=600
     ).clock.value
 
     assert reading is not None
     assert abs(reading.offset_seconds) <= reading.resolution_seconds + 0.05
     assert reading.min_skew_seconds < 0.1
-    assert visit(lambda _: response("ok", date=None)).clock.failure_code == "http.malformed"
 
 
-def test_member_that_ends_amid_the_handshake_is_unreachable() -> None:
-    """It was killed, or is just starting anew; that says nothing against its certificate."""
-    # All of its first word is read: what was left unread would make a reset of the end.
+def test_clock_is_unknown_without_a_date_header() -> None:
+    assert probe_server(lambda _: response("ok", date=None)).clock.failure_code == "http.malformed"
+
+
+def test_member_that_disconnects_during_the_handshake_is_unreachable() -> None:
+    """The member was killed or is restarting, which does not indicate a certificate problem."""
+    # Read the entire ClientHello, because closing a socket with unread data resets the connection.
     with listening(lambda connection: connection.recv(1 << 16)) as port:
-        seen = probe().probe_http(f"https://127.0.0.1:{port}", deadline=PATIENT)
+        result = make_probe().probe_http(f"https://127.0.0.1:{port}", deadline=LONG_DEADLINE)
 
-    assert seen.health.failure_code == "etcd.unreachable"
-
-
-def test_expired_certificate_is_refused_and_shown(authority: LocalAuthority) -> None:
-    ours, expired = authority.issue("client", serves=False), authority.issue("server", valid_until=NOW - DAY)
-
-    seen = visit(serving(), probe(ours), shows=expired)
-
-    assert (seen.health.failure_code, "expired" in seen.health.failure.message) == ("etcd.tls", True)
-    assert abs(seen.certificate.value.not_after - (NOW - DAY)) < timedelta(seconds=2)
+    assert result.health.failure_code == "etcd.unreachable"
 
 
-def test_certificate_of_a_member_that_refuses_ours_is_seen(authority: LocalAuthority, tmp_path: Path) -> None:
-    """In TLS 1.3 the refusal comes after the handshake, with the first read."""
-    ours = LocalAuthority(tmp_path / "other", valid_from=NOW - DAY, valid_until=NOW + DAY).issue("client", serves=False)
+def test_expired_certificate_is_rejected_and_reported(authority: LocalAuthority) -> None:
+    client_files = authority.issue("client", serves=False)
+    expired = authority.issue("server", valid_until=NOW - DAY)
 
-    seen = visit(serving(), probe(ours, cacert=authority.ca), shows=authority.issue("server"))
+    result = probe_server(healthy_except(), make_probe(client_files), server_files=expired)
 
-    assert seen.live.failure_code in ("etcd.tls", "etcd.unreachable")  # the alert may be lost with the connection
-    assert seen.certificate.is_known
+    assert result.health.failure_code == "etcd.tls"
+    assert "expired" in result.health.failure.message
+    assert abs(result.certificate.value.not_after - (NOW - DAY)) < timedelta(seconds=2)
+
+
+def test_server_certificate_is_reported_if_the_client_certificate_is_rejected(
+    authority: LocalAuthority, tmp_path: Path
+) -> None:
+    """In TLS 1.3, the rejection arrives with the first read after the handshake."""
+    client_files = LocalAuthority(tmp_path / "other", valid_from=NOW - DAY, valid_until=NOW + DAY).issue(
+        "client", serves=False
+    )
+
+    result = probe_server(
+        healthy_except(), make_probe(client_files, cacert=authority.ca), server_files=authority.issue("server")
+    )
+
+    assert result.live.failure_code in ("etcd.tls", "etcd.unreachable")  # the alert may be lost with the connection
+    assert result.certificate.is_known
 
 
 @pytest.mark.parametrize(("name", "code"), [("localhost", ""), ("etcd.example", "etcd.tls")])
-def test_certificate_must_have_the_server_name_that_is_configured(
-    authority: LocalAuthority, name: str, code: str
-) -> None:
-    subject = probe(authority.issue("client", serves=False), server_name=name)
+def test_certificate_must_match_the_configured_server_name(authority: LocalAuthority, name: str, code: str) -> None:
+    probe = make_probe(authority.issue("client", serves=False), server_name=name)
 
-    assert visit(serving(), subject, shows=authority.issue("server")).health.failure_code == code
+    assert probe_server(healthy_except(), probe, server_files=authority.issue("server")).health.failure_code == code
 
 
-def test_plain_port_behind_an_https_url_is_a_tls_failure() -> None:
+def test_https_url_of_a_plaintext_port_fails() -> None:
     with PageServer(lambda _: response("ok")) as server:
-        shown = probe().certificate(server.url.replace("http:", "https:"), role=CertificateRole.PEER, deadline=3)
+        result = make_probe().certificate(server.url.replace("http:", "https:"), role=CertificateRole.PEER, deadline=3)
 
-    assert shown.failure_code in ("etcd.tls", "etcd.timeout")
+    assert result.failure_code in ("etcd.tls", "etcd.timeout")
 
 
-def test_rotated_files_are_read_again_and_an_encrypted_key_never_asks_the_terminal(authority: LocalAuthority) -> None:
-    """A prompt would hang the operator for ever."""
-    subject = probe(authority.issue("client", serves=False))
-    first = subject.local_certificates().value
+def test_rereads_rotated_files_and_never_prompts_for_a_key_passphrase(authority: LocalAuthority) -> None:
+    """A prompt would block the operator forever."""
+    probe = make_probe(authority.issue("client", serves=False))
+    first = probe.local_certificates().value
 
     tls = authority.issue("client", serves=False)
     key = serialization.load_pem_private_key(tls.key.read_bytes(), password=None)
-    locked = serialization.BestAvailableEncryption(b"secret")
-    tls.key.write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, locked))
+    encryption = serialization.BestAvailableEncryption(b"secret")
+    tls.key.write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption))
 
-    assert subject.local_certificates().value[0].serial != first[0].serial
-    assert visit(serving(), subject, shows=authority.issue("server")).health.failure_code == "config"
+    assert probe.local_certificates().value[0].serial != first[0].serial
+    assert probe_server(healthy_except(), probe, server_files=authority.issue("server")).health.failure_code == "config"
 
 
 @pytest.mark.parametrize("content", [None, "", "no certificate"])
-def test_unusable_files_are_an_answer_with_the_file_in_it(
+def test_unusable_ca_file_is_a_configuration_failure_with_its_path(
     authority: LocalAuthority, tmp_path: Path, content: str | None
 ) -> None:
     path = tmp_path / "broken.crt"
     if content is not None:
         path.write_text(content)
-    subject = probe(cacert=path)
+    probe = make_probe(cacert=path)
 
-    own, seen = subject.local_certificates(), visit(serving(), subject, shows=authority.issue("server"))
+    local_certificates = probe.local_certificates()
+    result = probe_server(healthy_except(), probe, server_files=authority.issue("server"))
 
-    assert own.failure_code == seen.health.failure_code == "config"
-    assert str(path) in own.failure.message
+    assert local_certificates.failure_code == result.health.failure_code == "config"
+    assert str(path) in local_certificates.failure.message
 
 
-def test_addresses_behind_an_endpoint_are_looked_up_and_what_can_be_no_name_has_none() -> None:
+def test_resolves_endpoint_addresses_and_ignores_invalid_hosts() -> None:
     urls = ("https://127.0.0.1:2379", "talos://[::1]:50000", f"https://{'a' * 70}:2379", "nonsense")
 
-    assert [set(probe().addresses(url)) for url in urls] == [{"127.0.0.1"}, {"::1"}, set(), set()]
+    assert [set(make_probe().addresses(url)) for url in urls] == [{"127.0.0.1"}, {"::1"}, set(), set()]

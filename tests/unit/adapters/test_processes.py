@@ -1,4 +1,4 @@
-"""Processes are known by what they run and ended by a handle; a program is over with all that it started."""
+"""Finding and terminating processes, including the child processes that a program leaves running."""
 
 from __future__ import annotations
 
@@ -20,37 +20,37 @@ from fakes.until import until
 
 
 @contextlib.contextmanager
-def waiting(mark: Path, setup: str = ":") -> Iterator[tuple[subprocess.Popen[bytes], ProcessHandle]]:
-    """Lend a process that waits for the end of its input, and the handle by which it was found."""
-    command = ["sh", "-c", f"{setup}; echo ready; read -r _", str(mark)]
+def waiting_process(marker: Path, setup: str = ":") -> Iterator[tuple[subprocess.Popen[bytes], ProcessHandle]]:
+    """Start a process that waits for input, with `marker` in its arguments. Yield the process and its handle."""
+    command = ["sh", "-c", f"{setup}; echo ready; read -r _", str(marker)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         process.stdout.readline()
-        with find_process(lambda words: str(mark) in words) as found:
-            yield process, found
+        with find_process(lambda arguments: str(marker) in arguments) as handle:
+            yield process, handle
 
 
 @pytest.mark.parametrize(("setup", "seconds", "status"), [(":", 60, -15), ("trap '' TERM", 3, -9)])
-def test_process_is_asked_to_end_and_killed_shortly_before_the_deadline(
+def test_terminate_sends_sigterm_and_then_sigkill_before_the_deadline(
     tmp_path: Path, setup: str, seconds: int, status: int
 ) -> None:
-    with waiting(tmp_path, setup) as (process, found):
-        assert found.pid == process.pid
-        assert found.terminate(until=time.monotonic() + seconds)
+    with waiting_process(tmp_path, setup) as (process, handle):
+        assert handle.pid == process.pid
+        assert handle.terminate(until=time.monotonic() + seconds)
         assert process.wait() == status
 
 
-def test_neither_a_reused_number_nor_a_process_that_was_not_waited_for_counts(tmp_path: Path) -> None:
-    with waiting(tmp_path) as (process, found):
-        assert ProcessHandle.open(process.pid, lambda words: "somebody else" in words) is None
+def test_ignores_reused_pids_and_zombie_processes(tmp_path: Path) -> None:
+    with waiting_process(tmp_path) as (process, handle):
+        assert ProcessHandle.open(process.pid, lambda arguments: "another program" in arguments) is None
         process.kill()
-        found.wait(60)
+        handle.wait(60)
 
-        assert not found.is_running
-        assert find_process(lambda words: str(tmp_path) in words) is None
+        assert not handle.is_running
+        assert find_process(lambda arguments: str(tmp_path) in arguments) is None
 
 
 @pytest.mark.parametrize(
-    ("command", "is_it"),
+    ("command", "matches"),
     [
         (["/usr/bin/etcd", "--data-dir=/d"], True),
         (["etcd", "--name", "a", "--data-dir", "/d"], True),
@@ -61,53 +61,54 @@ def test_neither_a_reused_number_nor_a_process_that_was_not_waited_for_counts(tm
         (["etcdctl", "--data-dir=/d"], False),
     ],
 )
-def test_etcd_is_known_by_its_data_directory(command: list[str], is_it: bool) -> None:
-    """However the flag is written, and nothing else."""
-    assert etcd_data_dir_matcher("/d")(command) is is_it
+def test_matches_etcd_by_its_data_directory_flag(command: list[str], matches: bool) -> None:
+    assert etcd_data_dir_matcher("/d")(command) is matches
 
 
-LEAVES_ONE_BEHIND = 'sleep 600 & echo $! > "$0.part"; mv "$0.part" "$0"'
-"""It keeps standard output open for longer than a test may take."""
+START_BACKGROUND_CHILD = 'sleep 600 & echo $! > "$0.part"; mv "$0.part" "$0"'
+"""The child keeps standard output open for longer than the test timeout."""
 
 
 @pytest.fixture
-def note(tmp_path: Path) -> Path:
-    """Where the number of what was left behind is written."""
+def pid_file(tmp_path: Path) -> Path:
+    """The file to which the script writes the PID of its background child."""
     return tmp_path / "pid"
 
 
-def is_gone(note: Path) -> bool:
+def has_exited(pid_file: Path) -> bool:
     with contextlib.suppress(psutil.NoSuchProcess):
-        return psutil.Process(int(note.read_text())).status() == psutil.STATUS_ZOMBIE
+        return psutil.Process(int(pid_file.read_text())).status() == psutil.STATUS_ZOMBIE
     return True
 
 
-def test_deadline_holds_where_the_program_left_another_one_behind(note: Path) -> None:
+def test_timeout_kills_background_children(pid_file: Path) -> None:
     with pytest.raises(ProgramTimeout):
-        run_program(["sh", "-c", LEAVES_ONE_BEHIND, str(note)], deadline=2, cancellation=CancellationSwitch())
+        run_program(["sh", "-c", START_BACKGROUND_CHILD, str(pid_file)], deadline=2, cancellation=CancellationSwitch())
 
-    until(lambda: not note.exists() or is_gone(note))
+    until(lambda: not pid_file.exists() or has_exited(pid_file))
 
 
-def test_wish_to_stop_is_heard_where_the_program_left_another_one_behind(note: Path) -> None:
+def test_cancellation_kills_background_children(pid_file: Path) -> None:
     switch = CancellationSwitch()
 
-    with ThreadPoolExecutor() as pool, contextlib.suppress(Cancelled):  # the shell itself may not have ended by then
-        pool.submit(lambda: (until(note.exists), switch.cancel("SIGTERM")))
-        run_program(["sh", "-c", LEAVES_ONE_BEHIND, str(note)], cancellation=switch)
+    with ThreadPoolExecutor() as pool, contextlib.suppress(Cancelled):  # raised only if the shell is still running
+        pool.submit(lambda: (until(pid_file.exists), switch.cancel("SIGTERM")))
+        run_program(["sh", "-c", START_BACKGROUND_CHILD, str(pid_file)], cancellation=switch)
 
-    until(lambda: is_gone(note))
+    until(lambda: has_exited(pid_file))
 
 
-def test_input_that_fails_ends_all_of_the_program(note: Path) -> None:
-    """What is half fed must not be taken for the whole, by a program that was started either."""
+def test_failure_to_write_input_kills_background_children(pid_file: Path) -> None:
+    """No process may mistake truncated input for complete input."""
 
     def fail(write: Write) -> None:
         write(b"half")
-        until(note.exists)
+        until(pid_file.exists)
         raise LookupError("no more")
 
     with pytest.raises(LookupError):
-        run_program(["sh", "-c", f"{LEAVES_ONE_BEHIND}; cat", str(note)], cancellation=CancellationSwitch(), feed=fail)
+        run_program(
+            ["sh", "-c", f"{START_BACKGROUND_CHILD}; cat", str(pid_file)], cancellation=CancellationSwitch(), feed=fail
+        )
 
-    until(lambda: is_gone(note))
+    until(lambda: has_exited(pid_file))

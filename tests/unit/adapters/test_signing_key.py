@@ -1,4 +1,4 @@
-"""The file that a machine signs with: which ones sign here, and what is said of those that people take for one."""
+"""Reading signing keys and trusted signers, and the errors for files that contain something else."""
 
 from __future__ import annotations
 
@@ -27,29 +27,34 @@ KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
 PUBLIC = KEY.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
 
 
-def text_of(key: Ed25519PrivateKey | rsa.RSAPrivateKey, form: PrivateFormat, *, passphrase: bytes = b"") -> bytes:
-    return key.private_bytes(Encoding.PEM, form, BestAvailableEncryption(passphrase) if passphrase else NoEncryption())
+def to_pem(key: Ed25519PrivateKey | rsa.RSAPrivateKey, key_format: PrivateFormat, *, passphrase: bytes = b"") -> bytes:
+    return key.private_bytes(
+        Encoding.PEM, key_format, BestAvailableEncryption(passphrase) if passphrase else NoEncryption()
+    )
 
 
-def written(path: Path, body: bytes, *, mode: int = 0o600) -> Path:
+def write_file(path: Path, body: bytes, *, mode: int = 0o600) -> Path:
     path.write_bytes(body)
     path.chmod(mode)
     return path
 
 
-OPENSSH, PKCS8 = text_of(KEY, PrivateFormat.OpenSSH), text_of(KEY, PrivateFormat.PKCS8)
+OPENSSH = to_pem(KEY, PrivateFormat.OpenSSH)
+PKCS8 = to_pem(KEY, PrivateFormat.PKCS8)
 
 
 @pytest.mark.parametrize(
     "body",
     [OPENSSH, PKCS8, OPENSSH.replace(b"\n", b"\r\n"), codecs.BOM_UTF8 + PKCS8, OPENSSH.decode().encode("utf-16")],
-    ids=["openssh", "pkcs8", "crlf", "mark", "utf-16"],
+    ids=["openssh", "pkcs8", "crlf", "byte order mark", "utf-16"],
 )
-def test_plain_key_signs_without_any_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, body: bytes) -> None:
-    """Also in the image, which has no OpenSSH, and after a copy over Windows."""
+def test_unencrypted_key_signs_without_external_programs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, body: bytes
+) -> None:
+    """The image does not include OpenSSH. Copying a key through Windows can change its encoding."""
     monkeypatch.setenv("PATH", "")
 
-    key = read_signing_key(written(tmp_path / "key", body), events=RecordingEvents())
+    key = read_signing_key(write_file(tmp_path / "key", body), events=RecordingEvents())
 
     assert key.public_key == PUBLIC
     assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_valid_for(b"{}", namespace="x")
@@ -63,43 +68,45 @@ RSA_PUBLIC = RSA.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSS
     ("body", "message"),
     [
         (b"# created: today\n# public key: age1xyz\nAGE-SECRET-KEY-1QQQ\n", "contains an age encryption key"),
-        (text_of(RSA, PrivateFormat.OpenSSH), "keys of type ssh-rsa are not supported"),
-        (text_of(RSA, PrivateFormat.TraditionalOpenSSL), "keys of type ssh-rsa are not supported"),
+        (to_pem(RSA, PrivateFormat.OpenSSH), "keys of type ssh-rsa are not supported"),
+        (to_pem(RSA, PrivateFormat.TraditionalOpenSSL), "keys of type ssh-rsa are not supported"),
         (RSA_PUBLIC, "RSA and DSA keys are not supported"),
         (b"PuTTY-User-Key-File-3: ssh-ed25519\n", "PuTTY keys are not supported"),
         (OPENSSH[:200], "the private key is incomplete"),
         (OPENSSH.replace(b"AAAA", b"", 1), "the private key is incomplete"),
-        (text_of(KEY, PrivateFormat.PKCS8, passphrase=b"x"), "supported only in OpenSSH format"),
+        (to_pem(KEY, PrivateFormat.PKCS8, passphrase=b"x"), "supported only in OpenSSH format"),
         (PUBLIC[:-9].encode(), "key is truncated"),
         (b"", "is empty"),
         (b"hello\n", "does not contain a signing key"),
     ],
 )
-def test_what_is_no_signing_key_is_named(tmp_path: Path, body: bytes, message: str) -> None:
-    """With the next step, and without a word of the file, which may be a secret."""
+def test_rejects_an_invalid_signing_key_without_revealing_its_content(
+    tmp_path: Path, body: bytes, message: str
+) -> None:
     with pytest.raises(FileUnreadable, match=message) as caught:
-        read_signing_key(written(tmp_path / "key", body), events=RecordingEvents())
+        read_signing_key(write_file(tmp_path / "key", body), events=RecordingEvents())
 
     assert caught.value.next_step
     assert "QQQ" not in f"{caught.value}{caught.value.next_step}"
 
 
-def test_public_file_means_the_private_one_beside_it_which_is_used_although_others_can_read_it(tmp_path: Path) -> None:
-    """People name either. ssh would refuse it, which in the middle of a night would cost a snapshot."""
-    events, private = RecordingEvents(), written(tmp_path / "key", OPENSSH, mode=0o644)
+def test_public_key_path_selects_the_private_key_even_if_others_can_read_it(tmp_path: Path) -> None:
+    """Users specify either file. ssh rejects a readable private key, but a warning is better than a missed snapshot."""
+    events = RecordingEvents()
+    private = write_file(tmp_path / "key", OPENSSH, mode=0o644)
 
-    key = read_signing_key(written(tmp_path / "key.pub", PUBLIC.encode()), events=events)
+    key = read_signing_key(write_file(tmp_path / "key.pub", PUBLIC.encode()), events=events)
 
     assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_valid_for(b"{}", namespace="x")
-    assert [told.fields["mend"] for told in events.of("signing_key.readable_by_others")] == [f"chmod 600 {private}"]
+    assert [event.fields["mend"] for event in events.of("signing_key.readable_by_others")] == [f"chmod 600 {private}"]
 
 
-def test_program_that_hangs_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An agent that waits for a person who has gone must not hold up what runs."""
-    written(tmp_path / "ssh-keygen", b"#!/bin/sh\nexec sleep 600\n", mode=0o755)
+def test_hanging_ssh_keygen_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An SSH agent that waits for a confirmation must not block an unattended run."""
+    write_file(tmp_path / "ssh-keygen", b"#!/bin/sh\nexec sleep 600\n", mode=0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     key = read_signing_key(
-        written(tmp_path / "key", PUBLIC.encode()), events=RecordingEvents(), program=SshKeygen(timeout_seconds=0.1)
+        write_file(tmp_path / "key", PUBLIC.encode()), events=RecordingEvents(), program=SshKeygen(timeout_seconds=0.1)
     )
 
     with pytest.raises(ToolFailed, match="ssh-keygen timed out"):
@@ -107,14 +114,14 @@ def test_program_that_hangs_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 
 def test_own_key_is_trusted_without_being_listed(tmp_path: Path) -> None:
-    """What a machine saved it may restore; where the key is not at hand, the others still count."""
+    """A machine can restore its own snapshots. If its key is missing, the listed signers are still trusted."""
     other = Ed25519PrivateKey.generate().public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
-    key = written(tmp_path / "key", OPENSSH)
-    written(tmp_path / "key.pub", f"{PUBLIC} operator@prod\n".encode())
+    key = write_file(tmp_path / "key", OPENSSH)
+    write_file(tmp_path / "key.pub", f"{PUBLIC} operator@prod\n".encode())
 
     def trusted(signing_key: Path) -> list[bool]:
         signatures = SshSignatures(TrustSection(signers=(other,), signing_key=signing_key), RecordingEvents())
-        return [signatures.trusts(each) is not None for each in (other, PUBLIC)]
+        return [signatures.trusts(public_key) is not None for public_key in (other, PUBLIC)]
 
     assert trusted(key) == [True, True]
     assert trusted(tmp_path / "elsewhere") == [True, False]
@@ -128,18 +135,18 @@ def test_own_key_is_trusted_without_being_listed(tmp_path: Path) -> None:
         (RSA_PUBLIC.decode(), "line 1: ssh-rsa is not a supported signing key type"),
         (f"ca@prod cert-authority {PUBLIC}", "line 1: the key has unsupported allowed_signers options"),
         (f'git@prod namespaces="git" {PUBLIC}', "line 1: the key has unsupported allowed_signers options"),
-        ("# nobody yet\n", "contains no public keys"),
+        ("# no signers yet\n", "contains no public keys"),
     ],
 )
-def test_wrong_file_of_signers_is_told_when_the_store_is_opened(tmp_path: Path, line: str, message: str) -> None:
-    """A line that ssh trusts for something else makes nobody a signer of snapshots."""
-    section = TrustSection(signers_files=(written(tmp_path / "signers", line.encode()),))
+def test_rejects_an_invalid_signers_file(tmp_path: Path, line: str, message: str) -> None:
+    """A key that ssh trusts for another purpose must not become a trusted snapshot signer."""
+    section = TrustSection(signers_files=(write_file(tmp_path / "signers", line.encode()),))
 
     with pytest.raises(ConfigError, match=message):
         SshSignatures(section, RecordingEvents())
 
 
-def test_missing_file_of_signers_is_told(tmp_path: Path) -> None:
-    """Else everything in the store would look forged."""
+def test_reports_a_missing_signers_file(tmp_path: Path) -> None:
+    """Otherwise, every record in the store would appear to be forged."""
     with pytest.raises(EtcdDrError, match="cannot read the trusted signers file"):
         SshSignatures(TrustSection(signers_files=(tmp_path / "gone",)), RecordingEvents())

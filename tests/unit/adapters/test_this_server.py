@@ -1,4 +1,4 @@
-"""A server of k3s or RKE2 is found by its files, and a member's pages by its process."""
+"""Detecting a local k3s or RKE2 server from its files, and a member's HTTP URLs from its process."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def write(file: Path, text: str = "") -> None:
     file.write_text(text)
 
 
-def test_server_is_found_where_its_settings_have_moved_it_with_the_flags_of_its_unit(tmp_path: Path) -> None:
+def test_finds_a_server_with_a_custom_data_directory_and_reads_its_flags(tmp_path: Path) -> None:
     unit = "[Service]\nExecStart=/usr/local/bin/k3s \\\n    server \\\n\t'--node-ip=10.0.0.1' \\\n"
     write(tmp_path / "etc/systemd/system/k3s.service", unit)
     write(tmp_path / "etc/rancher/k3s/config.yaml", "data-dir: /data/k3s\n")
@@ -31,7 +31,7 @@ def test_server_is_found_where_its_settings_have_moved_it_with_the_flags_of_its_
     assert "--node-ip=10.0.0.1" in server.restore_command("/root/etcd.db")
 
 
-def test_agent_and_server_without_etcd_are_no_such_server(tmp_path: Path) -> None:
+def test_ignores_agents_and_servers_without_etcd(tmp_path: Path) -> None:
     write(tmp_path / "var/lib/rancher/k3s/server/db/state.db")
     write(tmp_path / "var/lib/rancher/rke2/agent/x")
 
@@ -39,8 +39,8 @@ def test_agent_and_server_without_etcd_are_no_such_server(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("command", ["etcd --config-file={0}/server/db/etcd/config", "k3s server --data-dir={0}"])
-def test_place_of_the_pages_is_read_from_a_members_config_file(command: str, tmp_path: Path) -> None:
-    """Which a process names that runs here and serves clients at the same port; k3s has etcd inside."""
+def test_reads_http_urls_from_the_config_file_of_a_local_member(command: str, tmp_path: Path) -> None:
+    """The member is matched by its client port. k3s embeds etcd, so its data directory determines the file."""
     write(
         tmp_path / "server/db/etcd/config",
         "listen-client-urls: https://127.0.0.1:12379,https://10.0.0.1:12379\n"
@@ -48,15 +48,16 @@ def test_place_of_the_pages_is_read_from_a_members_config_file(command: str, tmp
         "listen-metrics-urls: http://127.0.0.1:12381\n",
     )
     name, *flags = command.format(tmp_path).split()
-    waits = [name, "-c", "import sys; print(flush=True); sys.stdin.read()", *flags]
-    with subprocess.Popen(waits, executable=sys.executable, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    arguments = [name, "-c", "import sys; print(flush=True); sys.stdin.read()", *flags]
+    with subprocess.Popen(
+        arguments, executable=sys.executable, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as process:
         assert process.stdout is not None
         process.stdout.readline()
-        found = find_local_http_urls(parse_endpoint("https://127.0.0.1:12379"))
+        urls = find_local_http_urls(parse_endpoint("https://127.0.0.1:12379"))
         at_another_port = find_local_http_urls(parse_endpoint("https://127.0.0.1:12380"))
-        on_another_machine = find_local_http_urls(
-            parse_endpoint("https://192.0.2.1:12379")
-        )  # only ever bound, never dialled
+        # The code only tries to bind this address, and never connects to it.
+        on_another_machine = find_local_http_urls(parse_endpoint("https://192.0.2.1:12379"))
 
-    assert found == ["https://127.0.0.1:12382", "http://127.0.0.1:12381"]
+    assert urls == ["https://127.0.0.1:12382", "http://127.0.0.1:12381"]
     assert at_another_port == on_another_machine == []

@@ -1,6 +1,7 @@
-"""A server on loopback that does to each request what a test says: answers, closes the connection, or keeps silent.
+"""A loopback HTTP server that handles each request with the next response or fault in a list.
 
-After the last step everything is answered with an empty object, and so is `/livez`, always, unless `is_gone`.
+After the last step, it responds with an empty JSON object. Requests for `/livez` do not consume a step, and succeed
+unless `is_down` is set.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from email.message import Message
-from functools import partial
+from enum import Enum, auto
 from threading import Event, Lock
 from typing import Any
 
@@ -23,63 +24,72 @@ from fakes.loopback import Http, listening
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     status: int = 200
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b"{}"
-    then_closes: bool = False
-    """Without a word: the client finds out with its next request."""
+    closes_connection: bool = False
+    """Close the connection without a `Connection: close` header, so the client only notices on its next request."""
 
     @classmethod
-    def of(cls, document: Any, status: int = 200) -> Answer:
+    def from_json(cls, document: Any, status: int = 200) -> Response:
         return cls(status, body=json.dumps(document).encode())
 
 
-BREAKS, SILENCE = "the connection ends without an answer", "nothing comes until the test is over"
-Step = Answer | str
+class Fault(Enum):
+    DISCONNECT = auto()
+    """Close the connection without a response."""
+    HANG = auto()
+    """Send nothing until the server stops."""
+
+
+Step = Response | Fault
 
 
 @dataclass(frozen=True)
-class Heard:
+class RecordedRequest:
     call: str
     body: bytes
     headers: Message
 
 
 class ScriptedServer(ExitStack):
-    def __init__(self, *steps: Step, is_gone: bool = False) -> None:
+    def __init__(self, *steps: Step, is_down: bool = False) -> None:
         super().__init__()
-        self.heard: list[Heard] = []
+        self.requests: list[RecordedRequest] = []
         self.connections = 0
-        self._steps, self._lock, self._over = list(steps), Lock(), Event()
-        self.url = f"http://127.0.0.1:{self.enter_context(listening(partial(self._serve, is_gone)))}"
-        self.callback(self._over.set)
+        self._steps = list(steps)
+        self._is_down = is_down
+        self._lock = Lock()
+        self._stopped = Event()
+        self.url = f"http://127.0.0.1:{self.enter_context(listening(self._serve))}"
+        self.callback(self._stopped.set)
 
-    def api(self, renew_token: Callable[[Configuration], None] | None = None, **more: Any) -> KubernetesApi:
-        configuration = Configuration(**{"host": self.url, **more})
+    def api(self, renew_token: Callable[[Configuration], None] | None = None, **settings: Any) -> KubernetesApi:
+        configuration = Configuration(**{"host": self.url, **settings})
         configuration.refresh_api_key_hook = renew_token
         return KubernetesApi(KubernetesLogin(configuration), namespace="default")
 
     @property
     def calls(self) -> list[str]:
-        return [each.call for each in self.heard]
+        return [request.call for request in self.requests]
 
-    def _serve(self, is_gone: bool, connection: socket.socket) -> None:
+    def _serve(self, connection: socket.socket) -> None:
         with self._lock:
             self.connections += 1
-        Http(partial(self._do, is_gone), connection)
+        Http(self._handle, connection)
 
-    def _do(self, is_gone: bool, request: Http) -> None:
-        step = self._next(Heard(f"{request.command} {request.path}", request.body, request.headers), is_gone=is_gone)
-        if isinstance(step, Answer):
+    def _handle(self, request: Http) -> None:
+        step = self._next_step(RecordedRequest(f"{request.command} {request.path}", request.body, request.headers))
+        if isinstance(step, Response):
             request.reply(step.status, step.headers, step.body)
-        elif step == SILENCE:
-            self._over.wait()
-        request.close_connection = not isinstance(step, Answer) or step.then_closes
+        elif step is Fault.HANG:
+            self._stopped.wait()
+        request.close_connection = isinstance(step, Fault) or step.closes_connection
 
-    def _next(self, heard: Heard, *, is_gone: bool) -> Step:
-        if heard.call == "GET /livez":
-            return BREAKS if is_gone else Answer()
+    def _next_step(self, request: RecordedRequest) -> Step:
+        if request.call == "GET /livez":
+            return Fault.DISCONNECT if self._is_down else Response()
         with self._lock:
-            self.heard.append(heard)
-            return self._steps.pop(0) if self._steps else Answer()
+            self.requests.append(request)
+            return self._steps.pop(0) if self._steps else Response()

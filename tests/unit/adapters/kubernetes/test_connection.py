@@ -1,13 +1,9 @@
-"""How often a request is sent, and what the answers of a slow, busy or broken server are taken for.
-
-A row of REQUESTS: what is asked, what the server does to one try after the other, the pauses, and the error at the end.
-"""
+"""Retries and errors of the Kubernetes client if the server is slow, busy or broken. Retries follow client-go."""
 
 from __future__ import annotations
 
 import logging
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
 from threading import Lock
 
 import pytest
@@ -25,58 +21,163 @@ from etcd_dr.errors import (
     ResourceInvalid,
     ResourceMissing,
 )
-from rows import rows
 
-from .scripted_server import BREAKS, SILENCE, Answer, ScriptedServer, Step
+from .scripted_server import Fault, Response, ScriptedServer
 
 WIDGET = {"metadata": {"name": "a"}}
-FINE = Answer.of(WIDGET)
-TAKEN = Answer.of({"kind": "Status", "reason": "AlreadyExists", "message": "taken"}, 409)
-ITS_LIMIT = Answer.of({"kind": "Status", "reason": "Timeout", "message": "request did not complete"}, 504)
+OK = Response.from_json(WIDGET)
+ALREADY_EXISTS = Response.from_json({"kind": "Status", "reason": "AlreadyExists", "message": "taken"}, 409)
+SERVER_TIMEOUT = Response.from_json({"kind": "Status", "reason": "Timeout", "message": "request did not complete"}, 504)
 
 
-def busy(seconds: str, status: int = 429) -> Answer:
-    return Answer(status, {"Retry-After": seconds})
+def busy(seconds: str, status: int = 429) -> Response:
+    return Response(status, {"Retry-After": seconds})
 
 
-REQUESTS = {
-    **{f"busy {n}": ("write", [busy("2", n), busy("7", n), FINE], [2, 7], None) for n in (429, 500, 502, 503, 504)},
-    **{f"{said!r} is no time": ("read", [busy(said)], [], ApiUnreachable) for said in ("soon", "1.5", "")},
-    "nor is a date": ("read", [busy("Wed, 21 Oct 2026 07:28:00 GMT")], [], ApiUnreachable),
-    "no time is named": ("read", [Answer(503)], [], ApiUnreachable),
-    "what is missing stays so": ("read", [busy("1", 404)], [], ResourceMissing),
-    "ten more tries": ("read", [busy("0")] * 11, [0] * 10, ApiUnreachable),
-    "no wait beyond the call's time": ("write", [busy("600")], [], ApiUnreachable),
-    "nor beyond a lease's": ("lease", [busy("600")], [], ApiUnreachable),
-    "reading survives breaks": ("read", [BREAKS, BREAKS, FINE], [0, 1], None),
-    "a write that had arrived is a conflict": ("write", [BREAKS, TAKEN], [0], ResourceConflict),
-    "it is sent once more only": ("write", [BREAKS, BREAKS], [0], ApiUnreachable),
-    "for a lease that would look like a rival": ("lease", [BREAKS], [], ApiUnreachable),
-    "the server's own limit is slowness": ("write", [ITS_LIMIT], [], ApiSlow),
-    "but not for a lease": ("lease", [ITS_LIMIT], [], ApiUnreachable),
-}
+def limits_recording(pauses: list[float]) -> CallLimits:
+    """Return call limits that append each pause to `pauses` instead of sleeping."""
+    return CallLimits(120, 600, pauses.append)
 
 
-@rows("asked, steps, pauses, kind", REQUESTS)
-def test_request_is_repeated_as_by_client_go(asked: str, steps: list[Step], pauses: list[int], kind: type) -> None:
-    waited: list[float] = []
-    seconds = 120 if asked == "lease" else CallLimits(120, 600, waited.append)
+def assert_identical_requests(server: ScriptedServer, call: str, *, count: int) -> None:
+    assert server.calls == [call] * count
+    assert len({request.body for request in server.requests}) == 1
 
-    with ScriptedServer(*steps) as server, pytest.raises(kind) if kind else nullcontext() as caught:
-        api = server.api()
-        answer = api.get("/w", seconds=seconds) if asked == "read" else api.create("/w", WIDGET, seconds=seconds)
 
-    assert (server.calls, waited) == (["GET /w" if asked == "read" else "POST /w"] * len(steps), pauses)
-    assert len({each.body for each in server.heard}) == 1
-    assert type(caught.value) is kind if kind else answer == WIDGET
-    if kind and isinstance(steps[-1], Answer):
-        assert caught.value.context["status"] == steps[-1].status
-        is_counted = len(steps) > 1 or steps == [busy("600")]
-        assert caught.value.context.get("attempts") == (len(steps) if is_counted else None)
+@pytest.mark.parametrize("status", [429, 500, 502, 503, 504])
+def test_write_is_retried_after_the_delay_in_retry_after(status: int) -> None:
+    pauses: list[float] = []
+
+    with ScriptedServer(busy("2", status), busy("7", status), OK) as server:
+        created = server.api().create("/w", WIDGET, seconds=limits_recording(pauses))
+
+    assert created == WIDGET
+    assert pauses == [2, 7]
+    assert_identical_requests(server, "POST /w", count=3)
+
+
+@pytest.mark.parametrize(
+    ("response", "error_type"),
+    [
+        pytest.param(busy("soon"), ApiUnreachable, id="Retry-After is a word"),
+        pytest.param(busy("1.5"), ApiUnreachable, id="Retry-After is a fraction"),
+        pytest.param(busy(""), ApiUnreachable, id="Retry-After is empty"),
+        pytest.param(busy("Wed, 21 Oct 2026 07:28:00 GMT"), ApiUnreachable, id="Retry-After is a date"),
+        pytest.param(Response(503), ApiUnreachable, id="Retry-After is missing"),
+        pytest.param(busy("1", 404), ResourceMissing, id="status is not retryable"),
+    ],
+)
+def test_read_is_not_retried(response: Response, error_type: type[KubernetesError]) -> None:
+    pauses: list[float] = []
+
+    with ScriptedServer(response) as server, pytest.raises(error_type) as raised:
+        server.api().get("/w", seconds=limits_recording(pauses))
+
+    assert raised.type is error_type
+    assert raised.value.context["status"] == response.status
+    assert raised.value.context.get("attempts") is None
+    assert pauses == []
+    assert server.calls == ["GET /w"]
+
+
+def test_read_fails_after_ten_retries() -> None:
+    pauses: list[float] = []
+
+    with ScriptedServer(*[busy("0")] * 11) as server, pytest.raises(ApiUnreachable) as raised:
+        server.api().get("/w", seconds=limits_recording(pauses))
+
+    assert raised.type is ApiUnreachable
+    assert raised.value.context["status"] == 429
+    assert raised.value.context["attempts"] == 11
+    assert pauses == [0] * 10
+    assert_identical_requests(server, "GET /w", count=11)
+
+
+def test_read_is_retried_after_each_disconnect() -> None:
+    pauses: list[float] = []
+
+    with ScriptedServer(Fault.DISCONNECT, Fault.DISCONNECT, OK) as server:
+        widget = server.api().get("/w", seconds=limits_recording(pauses))
+
+    assert widget == WIDGET
+    assert pauses == [0, 1]
+    assert_identical_requests(server, "GET /w", count=3)
+
+
+@pytest.mark.parametrize(
+    ("response", "error_type", "attempts"),
+    [
+        pytest.param(busy("600"), ApiUnreachable, 1, id="Retry-After exceeds the time limit"),
+        pytest.param(SERVER_TIMEOUT, ApiSlow, None, id="server-side timeout"),
+    ],
+)
+def test_write_is_not_retried(response: Response, error_type: type[KubernetesError], attempts: int | None) -> None:
+    pauses: list[float] = []
+
+    with ScriptedServer(response) as server, pytest.raises(error_type) as raised:
+        server.api().create("/w", WIDGET, seconds=limits_recording(pauses))
+
+    assert raised.type is error_type
+    assert raised.value.context["status"] == response.status
+    assert raised.value.context.get("attempts") == attempts
+    assert pauses == []
+    assert server.calls == ["POST /w"]
+
+
+def test_retried_write_conflicts_if_the_first_attempt_was_applied() -> None:
+    pauses: list[float] = []
+
+    with ScriptedServer(Fault.DISCONNECT, ALREADY_EXISTS) as server, pytest.raises(ResourceConflict) as raised:
+        server.api().create("/w", WIDGET, seconds=limits_recording(pauses))
+
+    assert raised.type is ResourceConflict
+    assert raised.value.context["status"] == 409
+    assert raised.value.context["attempts"] == 2
+    assert pauses == [0]
+    assert_identical_requests(server, "POST /w", count=2)
+
+
+def test_write_is_retried_only_once_after_a_disconnect() -> None:
+    pauses: list[float] = []
+
+    with ScriptedServer(Fault.DISCONNECT, Fault.DISCONNECT) as server, pytest.raises(ApiUnreachable) as raised:
+        server.api().create("/w", WIDGET, seconds=limits_recording(pauses))
+
+    assert raised.type is ApiUnreachable
+    assert pauses == [0]
+    assert_identical_requests(server, "POST /w", count=2)
+
+
+def test_write_with_a_plain_timeout_is_not_retried_after_a_disconnect() -> None:
+    """Lease updates use a plain timeout. A conflict with the first attempt would be mistaken for another replica."""
+    with ScriptedServer(Fault.DISCONNECT) as server, pytest.raises(ApiUnreachable) as raised:
+        server.api().create("/w", WIDGET, seconds=120)
+
+    assert raised.type is ApiUnreachable
+    assert server.calls == ["POST /w"]
+
+
+@pytest.mark.parametrize(
+    ("response", "attempts"),
+    [
+        pytest.param(busy("600"), 1, id="Retry-After exceeds the timeout"),
+        pytest.param(SERVER_TIMEOUT, None, id="server-side timeout"),
+    ],
+)
+def test_write_with_a_plain_timeout_treats_a_slow_server_as_unreachable(
+    response: Response, attempts: int | None
+) -> None:
+    with ScriptedServer(response) as server, pytest.raises(ApiUnreachable) as raised:
+        server.api().create("/w", WIDGET, seconds=120)
+
+    assert raised.type is ApiUnreachable
+    assert raised.value.context["status"] == response.status
+    assert raised.value.context.get("attempts") == attempts
+    assert server.calls == ["POST /w"]
 
 
 def test_connection_that_was_closed_between_two_writes_is_replaced() -> None:
-    with ScriptedServer(Answer(then_closes=True), Answer(then_closes=True)) as server:
+    with ScriptedServer(Response(closes_connection=True), Response(closes_connection=True)) as server:
         api = server.api()
         for _ in range(3):
             api.create("/w", WIDGET, seconds=CallLimits(120, 600, lambda _: None))
@@ -84,21 +185,23 @@ def test_connection_that_was_closed_between_two_writes_is_replaced() -> None:
     assert len(server.calls) == 3
 
 
-@pytest.mark.parametrize(("is_gone", "kind"), [(False, ApiSlow), (True, ApiUnreachable)])
-def test_silence_of_a_server_is_slowness_while_it_answers_others(is_gone: bool, kind: type[KubernetesError]) -> None:
+@pytest.mark.parametrize(("is_down", "error_type"), [(False, ApiSlow), (True, ApiUnreachable)])
+def test_timeout_is_reported_as_slow_only_if_livez_responds(is_down: bool, error_type: type[KubernetesError]) -> None:
     limits = CallLimits(0.05, 600, lambda _: None)
 
-    with ScriptedServer(SILENCE, SILENCE, is_gone=is_gone) as server:
-        with pytest.raises(kind) as write:
+    with ScriptedServer(Fault.HANG, Fault.HANG, is_down=is_down) as server:
+        with pytest.raises(error_type) as write:
             server.api().create("/w", WIDGET, seconds=limits)
-        with pytest.raises(kind) as read:
+        with pytest.raises(error_type) as read:
             server.api().get("/w", seconds=limits)
 
-    assert {(type(each.value), "status" in each.value.context) for each in (write, read)} == {(kind, False)}
+    for raised in (write, read):
+        assert raised.type is error_type
+        assert "status" not in raised.value.context
     assert ApiSlow.code == "kubernetes.slow"
 
 
-KINDS = {
+STATUSES_BY_ERROR = {
     ResourceInvalid: [400, 422],
     ApiDenied: [401, 403],
     ResourceMissing: [404],
@@ -109,72 +212,89 @@ KINDS = {
 }
 
 
-@pytest.mark.parametrize(("kind", "status"), [(kind, status) for kind in KINDS for status in KINDS[kind]])
-def test_each_status_has_its_kind_and_keeps_the_apis_words(kind: type[KubernetesError], status: int) -> None:
+@pytest.mark.parametrize(
+    ("error_type", "status"),
+    [(error_type, status) for error_type in STATUSES_BY_ERROR for status in STATUSES_BY_ERROR[error_type]],
+)
+def test_maps_the_status_to_an_error_and_keeps_the_server_message(
+    error_type: type[KubernetesError], status: int
+) -> None:
     error = error_from_response(
         status, b'{"reason": "Because", "message": "it is so"}', call="GET /x", subject="https://api"
     )
 
-    assert (type(error), error.message, error.context["reason"]) == (kind, "GET /x: it is so", "Because")
+    assert type(error) is error_type
+    assert error.message == "GET /x: it is so"
+    assert error.context["reason"] == "Because"
     assert error.next_step
 
 
-def test_what_stands_before_the_api_may_say_anything_and_is_told_by_its_title() -> None:
+def test_accepts_any_error_body_from_a_proxy_and_reports_its_html_title() -> None:
     page = b"<html>\n<head><title> 502 Bad Gateway </title></head><body>nginx</body></html>"
 
     for body in (b"", b"<html>Bad Gateway</html>", b"[1]", b"\xff\xfe", page):
         error = error_from_response(502, body, call="GET /x", subject="https://api")
-        assert (type(error), error.message[:6]) == (ApiUnreachable, "GET /x")
+        assert type(error) is ApiUnreachable
+        assert error.message.startswith("GET /x")
     assert error.message == "GET /x: 502 Bad Gateway"
 
 
 @pytest.mark.parametrize(
-    ("line", "kind", "said"),
+    ("line", "error_type", "message"),
     [
         pytest.param(
             b'{"type": "ERROR", "object": {"code": 410, "message": "too old"}}', HistoryExpired, "old", id="too old"
         ),
-        pytest.param(b'{"type": "ERROR", "object": {}}', ApiUnreachable, "HTTP 500", id="error without a word"),
-        pytest.param(b"<html>", KubernetesError, "not from a Kubernetes API server", id="no JSON"),
-        pytest.param(b"[]", KubernetesError, "not from a Kubernetes API server", id="no event"),
+        pytest.param(b'{"type": "ERROR", "object": {}}', ApiUnreachable, "HTTP 500", id="error without a message"),
+        pytest.param(b"<html>", KubernetesError, "not from a Kubernetes API server", id="not JSON"),
+        pytest.param(b"[]", KubernetesError, "not from a Kubernetes API server", id="not an event"),
     ],
 )
-def test_watch_yields_each_change_and_raises_what_ends_it(line: bytes, kind: type[KubernetesError], said: str) -> None:
-    """The API reports inside the stream, after the status 200. Empty lines keep a connection alive."""
-    changes, told = b'{"type": "ADDED", "object": {"a": 1}}\n\n{"type": "DELETED", "object": {}}\n', []
+def test_watch_yields_events_and_raises_errors_from_the_stream(
+    line: bytes, error_type: type[KubernetesError], message: str
+) -> None:
+    """The API server sends errors in the stream, after status 200. Empty lines keep the connection alive."""
+    changes = b'{"type": "ADDED", "object": {"a": 1}}\n\n{"type": "DELETED", "object": {}}\n'
+    events = []
 
-    with ScriptedServer(Answer(body=changes), Answer(body=changes + line + b"\n")) as server:
+    with ScriptedServer(Response(body=changes), Response(body=changes + line + b"\n")) as server:
         with server.api().watch("/x", since="7", seconds=120) as watch:
-            told += watch
-        with server.api().watch("/x", since="7", seconds=120) as watch, pytest.raises(kind, match=said) as raised:
-            told += watch
+            events += watch
+        with (
+            server.api().watch("/x", since="7", seconds=120) as watch,
+            pytest.raises(error_type, match=message) as raised,
+        ):
+            events += watch
 
-    assert told == [WatchEvent("ADDED", {"a": 1}), WatchEvent("DELETED", {})] * 2
-    assert type(raised.value) is kind
+    assert events == [WatchEvent("ADDED", {"a": 1}), WatchEvent("DELETED", {})] * 2
+    assert type(raised.value) is error_type
 
 
 def test_threads_share_connections_and_renew_the_token_one_at_a_time(caplog: pytest.LogCaptureFixture) -> None:
-    """The program that fetches it may open a browser."""
+    """The credential plug-in may open a browser."""
     caplog.set_level(logging.WARNING)
-    renewing, met = Lock(), []
+    renewing = Lock()
+    lock_was_free = []
 
     def renew(configuration: Configuration) -> None:
-        met.append(renewing.acquire(blocking=False))
+        lock_was_free.append(renewing.acquire(blocking=False))
         configuration.api_key["BearerToken"] = "Bearer new"
-        if met[-1]:
+        if lock_was_free[-1]:
             renewing.release()
 
     with ScriptedServer() as server, ThreadPoolExecutor(16) as pool:
         api = server.api(renew, api_key={"BearerToken": "Bearer old"}, connection_pool_maxsize=1)
         list(pool.map(lambda number: api.get(f"/w/{number}"), range(80)))
 
-    assert (len(server.calls), caplog.records, set(met)) == (80, [], {True})
+    assert len(server.calls) == 80
+    assert caplog.records == []
+    assert set(lock_was_free) == {True}
     assert server.connections <= 16
-    assert {each.headers["authorization"] for each in server.heard} == {"Bearer new"}
+    assert {request.headers["authorization"] for request in server.requests} == {"Bearer new"}
 
 
-def test_token_that_can_no_longer_be_read_is_an_api_that_cannot_be_reached() -> None:
-    """The library reads it anew each minute, and has an error of its own for a file that is empty just then."""
+def test_unreadable_token_file_is_reported_as_an_unreachable_api() -> None:
+    """The client library rereads the file every minute, and raises its own exception if the file is empty."""
 
     def read_token(_: Configuration) -> None:
         raise ConfigException("Token file exists but empty.")
@@ -183,11 +303,13 @@ def test_token_that_can_no_longer_be_read_is_an_api_that_cannot_be_reached() -> 
         server.api(read_token, api_key={"authorization": "Bearer old"}).get("/readyz")
 
 
-def test_address_may_lie_below_a_path_or_behind_a_proxy_and_a_closed_client_begins_anew() -> None:
+def test_supports_a_path_prefix_or_a_proxy_and_reconnects_after_close() -> None:
     with ScriptedServer() as server:
         for api in (server.api(host=f"{server.url}/k8s/c-1"), server.api(host="http://api.test:80", proxy=server.url)):
             api.get("/w", labelSelector="a=b c")
             api.close()
             api.get("/readyz")
 
-    assert server.calls[::2] == [f"GET {at}/w?labelSelector=a%3Db%20c" for at in ("/k8s/c-1", "http://api.test:80")]
+    assert server.calls[::2] == [
+        f"GET {prefix}/w?labelSelector=a%3Db%20c" for prefix in ("/k8s/c-1", "http://api.test:80")
+    ]

@@ -1,13 +1,11 @@
-"""Values that an API server encrypted, and the files that hold the keys."""
+"""Reading an EncryptionConfiguration and decrypting the values that kube-apiserver encrypted."""
 
 from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Callable
 from itertools import cycle
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -16,67 +14,75 @@ from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.errors import ConfigError, DecryptionFailed, FileUnreadable
 from fakes.sealed_values import KEY, VALUE, encryption_config, seal
 
-RIGHT, WRONG = bytes(range(32)), bytes(32)
+CORRECT_KEY = bytes(range(32))
+WRONG_KEY = bytes(32)
 PROVIDERS = ("aescbc", "aesgcm", "secretbox")
-Read = Callable[..., Any]
 
 
-@pytest.fixture
-def read(tmp_path: Path) -> Read:
-    """Read a file with this content, or with these keys, each of a kind of resource of its own."""
+def write_config(directory: Path, content: bytes) -> Path:
+    path = directory / "enc.yaml"
+    path.write_bytes(content)
+    return path
 
-    def keys_of(*said: Any, **more: Any) -> Any:
-        if not isinstance(said[0], bytes):
-            resources = [json.loads(encryption_config(key))["resources"][0] for key in said]
-            said = (yaml.safe_dump({"resources": resources}).encode(),)
-        (tmp_path / "enc.yaml").write_bytes(said[0])
-        return read_encryption_config(tmp_path / "enc.yaml", **more)
 
-    return keys_of
+def write_keys(directory: Path, *keys: tuple[str, str, bytes]) -> Path:
+    """Write a configuration with a separate `resources` entry for each (provider, key name, secret)."""
+    resources = [json.loads(encryption_config(key))["resources"][0] for key in keys]
+    return write_config(directory, yaml.safe_dump({"resources": resources}).encode())
 
 
 @pytest.mark.parametrize("provider", PROVIDERS)
-def test_of_several_keys_of_one_name_the_right_one_is_found(provider: str, read: Read) -> None:
-    """What is sealed may hold colons and line ends, and the wrong key may leave a padding that looks right."""
-    values = read((provider, "key1", WRONG), (provider, "key1", RIGHT))
+def test_finds_the_correct_key_among_keys_with_the_same_name(provider: str, tmp_path: Path) -> None:
+    """The ciphertext can contain colons and newlines, and the wrong key can produce valid padding."""
+    config = write_keys(tmp_path, (provider, "key1", WRONG_KEY), (provider, "key1", CORRECT_KEY))
 
-    assert {values.decrypt(KEY, seal(provider, RIGHT, nonce=nonce)) for nonce in range(256)} == {VALUE}
+    decryptor = read_encryption_config(config)
+
+    assert {decryptor.decrypt(KEY, seal(provider, CORRECT_KEY, nonce=nonce)) for nonce in range(256)} == {VALUE}
 
 
 @pytest.mark.parametrize("provider", PROVIDERS)
-def test_value_that_no_key_opens_closes_no_other(provider: str, read: Read) -> None:
-    """It comes back as it was, and its reason is told: another key of that name, or damage down to nothing."""
-    told: dict[str, type] = {}
-    values = read((provider, "key1", RIGHT), on_failure=lambda each, error: told.update({each.name: type(error)}))
-    sealed = seal(provider, RIGHT)
-    damaged = {"foreign": seal(provider, WRONG), "cut": sealed[:-1], "empty": sealed[: sealed.index(b"key1:") + 5]}
-    closed = {**damaged, "unknown": seal(provider, RIGHT, name="key2")}
+def test_undecryptable_value_is_reported_and_does_not_affect_other_values(provider: str, tmp_path: Path) -> None:
+    failures: dict[str, type] = {}
+    config = write_keys(tmp_path, (provider, "key1", CORRECT_KEY))
+    decryptor = read_encryption_config(config, on_failure=lambda key, error: failures.update({key.name: type(error)}))
+    encrypted = seal(provider, CORRECT_KEY)
+    damaged = {
+        "wrong-key": seal(provider, WRONG_KEY),
+        "truncated": encrypted[:-1],
+        "empty": encrypted[: encrypted.index(b"key1:") + 5],
+    }
+    undecryptable = {**damaged, "unknown": seal(provider, CORRECT_KEY, name="key2")}
 
-    assert {name: values.decrypt(KEY[:-1] + name.encode(), value) for name, value in closed.items()} == closed
-    assert values.decrypt(KEY, sealed) == VALUE
-    assert told == {**dict.fromkeys(damaged, DecryptionFailed), "unknown": ConfigError}
+    assert {
+        name: decryptor.decrypt(KEY[:-1] + name.encode(), value) for name, value in undecryptable.items()
+    } == undecryptable
+    assert decryptor.decrypt(KEY, encrypted) == VALUE
+    assert failures == {**dict.fromkeys(damaged, DecryptionFailed), "unknown": ConfigError}
 
 
 @pytest.mark.parametrize(
     "value",
     [
-        pytest.param(VALUE, id="in clear"),
+        pytest.param(VALUE, id="unencrypted"),
         pytest.param(b"", id="empty"),
-        pytest.param(seal("aescbc", RIGHT), id="another provider"),
+        pytest.param(seal("aescbc", CORRECT_KEY), id="another provider"),
         pytest.param(b"k8s:enc:kms:v2:key1:\x0a\x01a", id="kms"),
         pytest.param(
-            seal("aesgcm", RIGHT, key=b"/registry/secrets/other/a"),
-            id="moved from another etcd key, which aesgcm seals along",
+            seal("aesgcm", CORRECT_KEY, key=b"/registry/secrets/other/a"),
+            id="moved from another etcd key, which aesgcm authenticates",
         ),
     ],
 )
-def test_what_has_no_key_here_comes_back_as_it_is(value: bytes, read: Read) -> None:
-    assert read(("aesgcm", "key1", RIGHT)).decrypt(KEY, value) == value
+def test_value_without_a_matching_key_is_returned_unchanged(value: bytes, tmp_path: Path) -> None:
+    decryptor = read_encryption_config(write_keys(tmp_path, ("aesgcm", "key1", CORRECT_KEY)))
+
+    assert decryptor.decrypt(KEY, value) == value
 
 
-NO_TEXTS = ["2026-03-09", "2026-03-09T09:46:54Z", "007", "12:30:45", "1e3", "yes", "null", "0x10"]
-"""YAML would make another value of each."""
-NAMES = [
+NON_STRING_SCALARS = ["2026-03-09", "2026-03-09T09:46:54Z", "007", "12:30:45", "1e3", "yes", "null", "0x10"]
+"""Without quotes, YAML parses these names as dates, numbers, booleans or null."""
+UNUSUAL_NAMES = [
     "rotated-2026-03-09T09:46:54+01:00",
     "2026-03-09 09:46:54",
     "key1:v1",
@@ -88,52 +94,65 @@ NAMES = [
 ]
 
 
-@pytest.mark.parametrize(("name", "provider"), list(zip([*NO_TEXTS, *NAMES], cycle(PROVIDERS), strict=False)))
-def test_key_may_have_any_name(name: str, provider: str, read: Read) -> None:
-    """k3s and RKE2 name rotated keys by their time. A key whose name begins alike is in nobody's way."""
-    values = read((provider, name.partition(":")[0], WRONG), (provider, name, RIGHT))
+@pytest.mark.parametrize(
+    ("name", "provider"), list(zip([*NON_STRING_SCALARS, *UNUSUAL_NAMES], cycle(PROVIDERS), strict=False))
+)
+def test_key_may_have_any_name(name: str, provider: str, tmp_path: Path) -> None:
+    """k3s and RKE2 put a timestamp in the names of rotated keys. A key with a prefix of the name must not interfere."""
+    config = write_keys(tmp_path, (provider, name.partition(":")[0], WRONG_KEY), (provider, name, CORRECT_KEY))
 
-    assert values.decrypt(KEY, seal(provider, RIGHT, name=name)) == VALUE
+    decryptor = read_encryption_config(config)
+
+    assert decryptor.decrypt(KEY, seal(provider, CORRECT_KEY, name=name)) == VALUE
 
 
-SECRET = b64encode(RIGHT).decode()
-KEYS = f"resources:\n- providers:\n  - aescbc:\n      keys:\n      - name: key1\n        secret: {SECRET}\n"
-AS_JSON = json.dumps(yaml.safe_load(KEYS), indent="\t")
+SECRET = b64encode(CORRECT_KEY).decode()
+CONFIG_YAML = f"resources:\n- providers:\n  - aescbc:\n      keys:\n      - name: key1\n        secret: {SECRET}\n"
+CONFIG_JSON = json.dumps(yaml.safe_load(CONFIG_YAML), indent="\t")
 
 
-@pytest.mark.parametrize("name", NO_TEXTS)
-def test_name_without_quotes_is_the_text_that_stands_there(name: str, read: Read) -> None:
-    assert read(KEYS.replace("key1", name).encode()).decrypt(KEY, seal("aescbc", RIGHT, name=name)) == VALUE
+@pytest.mark.parametrize("name", NON_STRING_SCALARS)
+def test_unquoted_key_name_is_read_as_a_string(name: str, tmp_path: Path) -> None:
+    decryptor = read_encryption_config(write_config(tmp_path, CONFIG_YAML.replace("key1", name).encode()))
+
+    assert decryptor.decrypt(KEY, seal("aescbc", CORRECT_KEY, name=name)) == VALUE
 
 
 @pytest.mark.parametrize(
     "content",
     [
         pytest.param(
-            KEYS.replace(SECRET, f"|\n          {SECRET[:20]}\n          {SECRET[20:]}\n").encode(), id="block"
+            CONFIG_YAML.replace(SECRET, f"|\n          {SECRET[:20]}\n          {SECRET[20:]}\n").encode(),
+            id="block scalar",
         ),
-        pytest.param(KEYS.replace(SECRET, f'"{SECRET}\\r\\n"').encode(), id="escaped"),
-        pytest.param(AS_JSON.encode(), id="JSON"),
-        pytest.param(AS_JSON.replace(SECRET, f"{SECRET[:20]}\\n{SECRET[20:]}\\n").encode(), id="JSON with line ends"),
-        pytest.param(AS_JSON.replace("\n", "\r\n").encode("utf-8-sig"), id="JSON saved on Windows"),
-        pytest.param(KEYS.replace("\n", "\r\n").encode("utf-8-sig"), id="YAML saved on Windows"),
-        pytest.param(KEYS.encode("utf-16"), id="UTF-16"),
-        pytest.param(f"# written by a tool\n---\n{KEYS}---\n".encode(), id="documents"),
-        pytest.param(KEYS.replace("name: ", "name:\t").encode(), id="tab"),
+        pytest.param(CONFIG_YAML.replace(SECRET, f'"{SECRET}\\r\\n"').encode(), id="escaped newline"),
+        pytest.param(CONFIG_JSON.encode(), id="JSON"),
         pytest.param(
-            KEYS.replace("  - aescbc", "  - identity: {}\n  - kms: {name: vault}\n  - aescbc").encode(),
-            id="others first",
+            CONFIG_JSON.replace(SECRET, f"{SECRET[:20]}\\n{SECRET[20:]}\\n").encode(),
+            id="JSON with newlines in the secret",
+        ),
+        pytest.param(CONFIG_JSON.replace("\n", "\r\n").encode("utf-8-sig"), id="JSON saved on Windows"),
+        pytest.param(CONFIG_YAML.replace("\n", "\r\n").encode("utf-8-sig"), id="YAML saved on Windows"),
+        pytest.param(CONFIG_YAML.encode("utf-16"), id="UTF-16"),
+        pytest.param(f"# written by a tool\n---\n{CONFIG_YAML}---\n".encode(), id="multiple documents"),
+        pytest.param(CONFIG_YAML.replace("name: ", "name:\t").encode(), id="tab"),
+        pytest.param(
+            CONFIG_YAML.replace("  - aescbc", "  - identity: {}\n  - kms: {name: vault}\n  - aescbc").encode(),
+            id="other providers first",
         ),
         pytest.param(
-            f"key: &key {{secret: {SECRET}}}\n{KEYS.replace(f'secret: {SECRET}', '<<: *key')}".encode(), id="merged"
+            f"key: &key {{secret: {SECRET}}}\n{CONFIG_YAML.replace(f'secret: {SECRET}', '<<: *key')}".encode(),
+            id="merge key",
         ),
     ],
 )
-def test_file_is_read_as_the_api_server_reads_it(content: bytes, read: Read) -> None:
-    assert read(content).decrypt(KEY, seal("aescbc", RIGHT)) == VALUE
+def test_file_is_read_as_the_api_server_reads_it(content: bytes, tmp_path: Path) -> None:
+    decryptor = read_encryption_config(write_config(tmp_path, content))
+
+    assert decryptor.decrypt(KEY, seal("aescbc", CORRECT_KEY)) == VALUE
 
 
-NO_SECRETS = {
+INVALID_SECRETS = {
     "no base64!": "not valid base64",
     "schlüssel": "not valid base64",
     "YWJj": "a 3-byte secret",
@@ -142,16 +161,18 @@ NO_SECRETS = {
 }
 
 
-@pytest.mark.parametrize(("secret", "why"), NO_SECRETS.items())
-def test_secret_that_cannot_be_one_is_refused_and_never_told(secret: str, why: str, read: Read) -> None:
-    with pytest.raises(ConfigError, match=why) as caught:
-        read(KEYS.replace("aescbc", "secretbox").replace(SECRET, f"'{secret}'").encode())
+@pytest.mark.parametrize(("secret", "message"), INVALID_SECRETS.items())
+def test_rejects_an_invalid_secret_without_revealing_it(secret: str, message: str, tmp_path: Path) -> None:
+    content = CONFIG_YAML.replace("aescbc", "secretbox").replace(SECRET, f"'{secret}'")
+
+    with pytest.raises(ConfigError, match=message) as caught:
+        read_encryption_config(write_config(tmp_path, content.encode()))
 
     assert not secret or secret not in str(caught.value)
 
 
 @pytest.mark.parametrize(
-    ("content", "why"),
+    ("content", "message"),
     [
         (b"a: [unclosed", "not valid YAML"),
         (b"\xff\xfe\x00", "not valid YAML"),
@@ -165,14 +186,15 @@ def test_secret_that_cannot_be_one_is_refused_and_never_told(secret: str, why: s
         ),
     ],
 )
-def test_what_is_no_encryption_configuration_is_told(content: bytes, why: str, read: Read) -> None:
-    """With the flag of the API server that names the right one."""
-    with pytest.raises(ConfigError, match=why) as caught:
-        read(content)
+def test_rejects_an_invalid_configuration_and_points_to_the_api_server_flag(
+    content: bytes, message: str, tmp_path: Path
+) -> None:
+    with pytest.raises(ConfigError, match=message) as caught:
+        read_encryption_config(write_config(tmp_path, content))
 
     assert "--encryption-provider-config" in caught.value.next_step
 
 
-def test_file_that_is_not_there_is_told(tmp_path: Path) -> None:
+def test_reports_a_missing_file(tmp_path: Path) -> None:
     with pytest.raises(FileUnreadable, match="No such file"):
         read_encryption_config(tmp_path / "nowhere.yaml")

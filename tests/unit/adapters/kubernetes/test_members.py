@@ -1,4 +1,4 @@
-"""Members of a StatefulSet, asked from outside their cluster: what the set tells, and what a way that fails means."""
+"""Discovering the members of a StatefulSet and connecting to them through port-forwards."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import base64
 import hashlib
 import json
 import socket
+import ssl
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
@@ -20,58 +21,53 @@ from builders.command_line import CommandLine
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.member_probe import HttpMemberProbe
-from etcd_dr.config.connections import EtcdInPods
+from etcd_dr.config.connections import EtcdInPods, EtcdSection
 from etcd_dr.errors import ConfigError, EtcdError, MemberNotAsked, MemberUnreachable
 from fakes.etcd import FakeCluster
 from fakes.etcd_section import authority_in
-from fakes.loopback import Http, listening
+from fakes.loopback import Http, listening, server_tls
 from fakes.served_etcd import served
 from fakes.statefulset import SetDocuments
 from fakes.until import until
-from rows import bend, rows
-from unit.adapters.etcd.test_diagnosis import tls_server
 
 URL = "http://etcd-0.etcd.shop.svc:2379"
 
 
-class Api(SetDocuments):
-    """The API server. A path with a word of `refuses` gets that status; `ports` are where each pod's forward leads."""
+class FakeApiServer(SetDocuments):
+    """The state of an API server. `forwarded_ports` maps each pod to the local target port of its port-forward."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__()
-        self.directory, self.sets = directory, {"etcd": self.document}
+        self.directory = directory
+        self.sets = {"etcd": self.document}
         self.secrets: dict[str, Any] = {}
-        self.refuses: dict[str, tuple[int, str]] = {}
-        self.ports: dict[str, int] = {}
+        self.failures: dict[str, tuple[int, str]] = {}
+        self.forwarded_ports: dict[str, int] = {}
 
-    def refuse(self, word: str, status: int, message: str = "no") -> None:
-        self.refuses[word] = status, message
+    def fail_requests(self, path_part: str, status: int, message: str = "failed") -> None:
+        """Fail every request whose path contains `path_part`."""
+        self.failures[path_part] = status, message
 
-    def add(self, *flags: str) -> None:
+    def add_flags(self, *flags: str) -> None:
         self.container["command"] += flags
 
-    def keep(self, secret: str, **files: Path | bytes) -> None:
+    def put_secret(self, secret: str, **files: Path | bytes) -> None:
         data = {key: file if isinstance(file, bytes) else file.read_bytes() for key, file in files.items()}
         self.secrets[secret] = {"data": {key: base64.b64encode(body).decode() for key, body in data.items()}}
 
-    def mount(self, path: str, volume: Any, **more: str) -> None:
-        self.container["volumeMounts"].append({"name": path, "mountPath": path, **more})
+    def mount(self, path: str, volume: Any, **mount_options: str) -> None:
+        self.container["volumeMounts"].append({"name": path, "mountPath": path, **mount_options})
         self.template["spec"].setdefault("volumes", []).append({"name": path, **volume})
 
-    def ready(self) -> None:
-        self.pods["etcd-0"]["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
-
-    def crash(self) -> None:
-        self.make_pod("etcd-0", waiting={"reason": "CrashLoopBackOff"})
-
-    def said(self, **more: Any) -> EtcdInPods:
+    def etcd_section(self, **settings: Any) -> EtcdInPods:
         pods = {"statefulset": "shop/etcd", "kubeconfig": self.directory / "kubeconfig"}
-        return EtcdInPods.model_validate({"pods": pods, "dial_timeout": "1h", **more})
+        return EtcdInPods.model_validate({"pods": pods, "dial_timeout": "1h", **settings})
 
-    def answer(self, path: str) -> tuple[int, Any]:
-        for word, (status, message) in self.refuses.items():
-            if word in path:
+    def respond(self, path: str) -> tuple[int, Any]:
+        for path_part, (status, message) in self.failures.items():
+            if path_part in path:
                 return status, {"message": message}
         kinds = {"statefulsets": self.sets, "pods": self.pods, "secrets": self.secrets}
         kinds |= {"persistentvolumeclaims": self.claims, "persistentvolumes": self.volumes}
@@ -82,174 +78,307 @@ class Api(SetDocuments):
 
 
 def forward(connection: socket.socket, port: int | None) -> None:
-    """Carry a connection as the kubelet does, with containerd's words where nothing listens."""
-    near = WebSocket()
-    near.sock = connection
+    """Forward a connection as the kubelet does. If `port` is None, send containerd's error for a closed port."""
+    websocket = WebSocket()
+    websocket.sock = connection
 
     def send(frame: bytes) -> None:
         connection.sendall(ABNF(1, opcode=ABNF.OPCODE_BINARY, mask_value=0, data=frame).format())
 
-    def inwards() -> None:
+    def copy_to_upstream() -> None:
         with suppress(OSError, WebSocketException):
-            while (frame := near.recv_frame()).opcode != ABNF.OPCODE_CLOSE:
-                far.sendall(frame.data[1:])
-            far.shutdown(socket.SHUT_RDWR)
+            while (frame := websocket.recv_frame()).opcode != ABNF.OPCODE_CLOSE:
+                upstream.sendall(frame.data[1:])
+            upstream.shutdown(socket.SHUT_RDWR)
 
     with suppress(OSError):
-        send(b"\0K\t"), send(b"\1K\t")
+        send(b"\0K\t")  # the first message of each channel contains the port
+        send(b"\1K\t")
         if port is None:
             send(b"\1failed to connect to localhost:2379 inside namespace: connect: connection refused")
             return
-        with socket.create_connection(("127.0.0.1", port)) as far:
-            Thread(target=inwards, daemon=True).start()
-            while piece := far.recv(1 << 16):
-                send(b"\0" + piece)
+        with socket.create_connection(("127.0.0.1", port)) as upstream:
+            Thread(target=copy_to_upstream, daemon=True).start()
+            while chunk := upstream.recv(1 << 16):
+                send(b"\0" + chunk)
         connection.sendall(b"\x88\0")
 
 
 @pytest.fixture
-def api(tmp_path: Path) -> Iterator[Api]:
-    def answer(request: Http) -> None:
-        status, document = api.answer(path := request.path.partition("?")[0])
+def api(tmp_path: Path) -> Iterator[FakeApiServer]:
+    def handle(request: Http) -> None:
+        path = request.path.partition("?")[0]
+        status, document = api.respond(path)
         if status == 200 and (key := request.headers["Sec-WebSocket-Key"]):
-            proof = hashlib.sha1(f"{key}258EAFA5-E914-47DA-95CA-C5AB0DC85B11".encode()).digest()
+            digest = hashlib.sha1(f"{key}258EAFA5-E914-47DA-95CA-C5AB0DC85B11".encode()).digest()
             upgrade = {"Upgrade": "websocket", "Connection": "upgrade", "Sec-WebSocket-Protocol": "v4.channel.k8s.io"}
-            request.reply(101, upgrade | {"Sec-WebSocket-Accept": base64.b64encode(proof).decode()}, b"")
-            forward(request.connection, api.ports.get(path.split("/")[-2]))
+            request.reply(101, upgrade | {"Sec-WebSocket-Accept": base64.b64encode(digest).decode()}, b"")
+            forward(request.connection, api.forwarded_ports.get(path.split("/")[-2]))
             request.close_connection = True
         else:
             request.reply(status, {"Connection": "close"}, json.dumps(document).encode())
 
-    api = Api(tmp_path)
-    with listening(partial(Http, answer)) as port:
-        named = {"cluster": {"server": f"http://127.0.0.1:{port}"}, "context": {"cluster": "c"}}
-        config = {f"{kind}s": [{"name": "c", kind: said}] for kind, said in named.items()}
-        (tmp_path / "kubeconfig").write_text(json.dumps(config | {"current-context": "c", "users": []}))
+    api = FakeApiServer(tmp_path)
+    with listening(partial(Http, handle)) as port:
+        kubeconfig = {
+            "current-context": "c",
+            "clusters": [{"name": "c", "cluster": {"server": f"http://127.0.0.1:{port}"}}],
+            "contexts": [{"name": "c", "context": {"cluster": "c"}}],
+            "users": [],
+        }
+        (tmp_path / "kubeconfig").write_text(json.dumps(kubeconfig))
         yield api
 
 
-def test_commands_need_the_name_alone_and_a_way_that_is_denied_is_no_lost_quorum(api: Api, tmp_path: Path) -> None:
-    cli, cluster = CommandLine(tmp_path), FakeCluster.of_three(database=b"")
-    words = ["--statefulset", "shop/etcd", "--pods-kubeconfig", tmp_path / "kubeconfig", "--dial-timeout", "1m"]
+def test_commands_connect_by_statefulset_name_and_explain_access_errors(api: FakeApiServer, tmp_path: Path) -> None:
+    """A denied port-forward must not be reported as lost quorum."""
+    cli = CommandLine(tmp_path)
+    cluster = FakeCluster.of_three(database=b"")
+    options = ["--statefulset", "shop/etcd", "--pods-kubeconfig", tmp_path / "kubeconfig", "--dial-timeout", "1m"]
     with served(cluster):
-        api.ports = {f"etcd-{n}": int(each.endpoint.rpartition(":")[2]) for n, each in enumerate(cluster.members)}
-        members = cli("members", *words, "-o", "json").document["members"]
-        api.refuse("portforward", 403)
-        denied = cli("health", *words)
-    wrong = cli("members", *words, "--statefulset", "shop/etdc")
+        api.forwarded_ports = {
+            f"etcd-{n}": int(member.endpoint.rpartition(":")[2]) for n, member in enumerate(cluster.members)
+        }
+        members = cli("members", *options, "-o", "json").document["members"]
+        api.fail_requests("portforward", 403)
+        denied = cli("health", *options)
+    misspelled = cli("members", *options, "--statefulset", "shop/etdc")
 
-    assert [(each["endpoint"], each["answers"]) for each in members] == [(URL.replace("0", n), True) for n in "012"]
-    assert all(said in denied.out for said in ("cannot", "pods/portforward", "health --statefulset shop/etcd"))
-    assert (wrong.status, "StatefulSets in this cluster: shop/etcd\n" in wrong.err) == (ConfigError.exit_status, True)
-
-
-BACKEND = "refuse portforward 500 'error dialing backend'"
-FAILURES = {
-    "nothing listens": ("", MemberUnreachable, "refused"),
-    "pod etcd-0 not found": ("pods.pop etcd-0", MemberUnreachable, "pod etcd-0 not found"),
-    "a pod behind the gate": ("hold; make_pod etcd-0", MemberUnreachable, "gate"),
-    "etcd crashes": ("crash", MemberUnreachable, "CrashLoopBackOff"),
-    "the set is scaled to 0": ("spec.update replicas=0; pods.clear", MemberUnreachable, "pod etcd-0 not found"),
-    "the set is scaled down": (
-        "spec.update replicas=1 ordinals=\"{'start':1}\"; pods.clear",
-        MemberUnreachable,
-        "pod etcd-0 not found",
-    ),
-    "only its volumes are left": ("sets.clear; pods.clear; claims.clear", MemberUnreachable, "pod etcd-0 not found"),
-    "its node is gone": (BACKEND, MemberUnreachable, "node-0"),
-    "the API's way to a node that is well": (f"ready; {BACKEND}", MemberNotAsked, "node-0"),
-    "the API fails": ("refuse pods/ 503", MemberNotAsked, "Kubernetes API"),
-    "it fails from the start": ("refuse / 503", MemberNotAsked, "to discover its members"),
-    "etcd does not listen at localhost": ("add --listen-client-urls=http://10.1.0.7:2379", MemberNotAsked, "localhost"),
-}
+    assert [member["endpoint"] for member in members] == [f"http://etcd-{n}.etcd.shop.svc:2379" for n in range(3)]
+    assert all(member["answers"] for member in members)
+    assert "cannot" in denied.out
+    assert "pods/portforward" in denied.out
+    assert "health --statefulset shop/etcd" in denied.out
+    assert misspelled.status == ConfigError.exit_status
+    assert "StatefulSets in this cluster: shop/etcd\n" in misspelled.err
 
 
-@rows("orders, kind, said", FAILURES)
-def test_only_what_is_known_of_the_pod_counts_against_it(api: Api, orders: str, kind: Any, said: str) -> None:
-    section, clock = bend(api, orders).said(), SystemClock()
+def assert_connection_fails(api: FakeApiServer, error_type: type[EtcdError], *, match: str) -> None:
+    """Check that the gRPC client and the HTTP probe both fail to reach etcd-0 with this error.
+
+    MemberUnreachable counts against quorum. MemberNotAsked means that the state of the member is unknown.
+    """
+    section = api.etcd_section()
+    clock = SystemClock()
 
     with (
-        pytest.raises(EtcdError, match=said) as raised,
+        pytest.raises(EtcdError, match=match) as raised,
         closing(GrpcEtcdConnector(section, clock=clock).connect(URL)) as member,
     ):
         member.status(deadline=3600)
 
-    assert type(raised.value) is kind
-    assert HttpMemberProbe(section, clock=clock).probe_http(URL, deadline=3600).live.failure_code == kind.code
+    assert raised.type is error_type
+    assert HttpMemberProbe(section, clock=clock).probe_http(URL, deadline=3600).live.failure_code == error_type.code
 
 
-def with_tls(api: Api) -> Any:
-    """Mount an authority's certificates in every way there is, beside some that do not fit."""
-    authority, other = authority_in(api.directory), authority_in(api.directory / "other")
-    server, client, alien = authority.issue("server"), authority.issue("me", serves=False), other.issue("root")
-    api.keep("server", crt=server.certificate, key=server.key, ca=server.ca)
-    api.keep("clients", alien=alien.certificate, alien_key=alien.key, client=client.certificate, its_key=client.key)
+def test_member_is_unreachable_if_its_port_is_closed(api: FakeApiServer) -> None:
+    assert_connection_fails(api, MemberUnreachable, match="refused")
+
+
+def test_member_is_unreachable_if_its_pod_is_missing(api: FakeApiServer) -> None:
+    del api.pods["etcd-0"]
+
+    assert_connection_fails(api, MemberUnreachable, match="pod etcd-0 not found")
+
+
+def test_member_is_unreachable_if_a_scheduling_gate_blocks_its_pod(api: FakeApiServer) -> None:
+    api.hold()
+    api.make_pod("etcd-0")
+
+    assert_connection_fails(api, MemberUnreachable, match="gate")
+
+
+def test_member_is_unreachable_in_a_crash_loop(api: FakeApiServer) -> None:
+    api.make_pod("etcd-0", waiting={"reason": "CrashLoopBackOff"})
+
+    assert_connection_fails(api, MemberUnreachable, match="CrashLoopBackOff")
+
+
+def test_member_is_unreachable_if_the_statefulset_is_scaled_to_zero(api: FakeApiServer) -> None:
+    api.spec["replicas"] = 0
+    api.pods.clear()
+
+    assert_connection_fails(api, MemberUnreachable, match="pod etcd-0 not found")
+
+
+def test_member_is_unreachable_if_scaling_down_removed_its_ordinal(api: FakeApiServer) -> None:
+    api.spec["replicas"] = 1
+    api.spec["ordinals"] = {"start": 1}
+    api.pods.clear()
+
+    assert_connection_fails(api, MemberUnreachable, match="pod etcd-0 not found")
+
+
+def test_member_is_unreachable_if_only_the_persistent_volumes_remain(api: FakeApiServer) -> None:
+    api.sets.clear()
+    api.pods.clear()
+    api.claims.clear()
+
+    assert_connection_fails(api, MemberUnreachable, match="pod etcd-0 not found")
+
+
+def test_member_is_unreachable_if_its_node_is_down(api: FakeApiServer) -> None:
+    api.fail_requests("portforward", 500, "error dialing backend")
+
+    assert_connection_fails(api, MemberUnreachable, match="node-0")
+
+
+def test_member_state_is_unknown_if_the_api_cannot_reach_the_node_of_a_ready_pod(api: FakeApiServer) -> None:
+    api.pods["etcd-0"]["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
+    api.fail_requests("portforward", 500, "error dialing backend")
+
+    assert_connection_fails(api, MemberNotAsked, match="node-0")
+
+
+def test_member_state_is_unknown_if_pod_requests_fail(api: FakeApiServer) -> None:
+    api.fail_requests("pods/", 503)
+
+    assert_connection_fails(api, MemberNotAsked, match="Kubernetes API")
+
+
+def test_member_state_is_unknown_if_discovery_fails(api: FakeApiServer) -> None:
+    api.fail_requests("/", 503)
+
+    assert_connection_fails(api, MemberNotAsked, match="to discover its members")
+
+
+def test_member_state_is_unknown_if_etcd_does_not_listen_on_localhost(api: FakeApiServer) -> None:
+    api.add_flags("--listen-client-urls=http://10.1.0.7:2379")
+
+    assert_connection_fails(api, MemberNotAsked, match="localhost")
+
+
+def enable_tls(api: FakeApiServer) -> TlsFiles:
+    """Mount trusted and untrusted certificates through a subPath and a projected volume. Return the server's files."""
+    authority = authority_in(api.directory)
+    other = authority_in(api.directory / "other")
+    server = authority.issue("server")
+    client = authority.issue("me", serves=False)
+    untrusted = other.issue("root")
+    api.put_secret("server", crt=server.certificate, key=server.key, ca=server.ca)
+    api.put_secret(
+        "clients",
+        untrusted=untrusted.certificate,
+        untrusted_key=untrusted.key,
+        client=client.certificate,
+        client_key=client.key,
+    )
     api.mount("/ca.pem", {"secret": {"secretName": "server"}}, subPath="ca")
     sources = [{"name": "clients"}, {"name": "server", "items": [{"key": "crt", "path": "own/tls.crt"}]}]
-    api.mount("/tls", {"projected": {"sources": [{"secret": each} for each in sources]}})
-    api.add("--cert-file=/tls/own/tls.crt", "--trusted-ca-file=/ca.pem")
-    api.add("--advertise-client-urls=https://$(POD).etcd:2379")
+    api.mount("/tls", {"projected": {"sources": [{"secret": source} for source in sources]}})
+    api.add_flags("--cert-file=/tls/own/tls.crt", "--trusted-ca-file=/ca.pem")
+    api.add_flags("--advertise-client-urls=https://$(POD).etcd:2379")
     return server
 
 
-ROOT = {"name": "ETCD_ROOT_PASSWORD", "valueFrom": {"secretKeyRef": {"name": "root", "key": "word"}}}
-PROBE = {"exec": {"command": ["sh", "-c", "etcdctl --cert /tls/alien --key=/tls/alien_key endpoint health"]}}
-CREDENTIALS = {
-    "one that the members trust": ({}, {}, "server[ca] clients[client] clients[its_key] None"),
-    "the probe's": ({"readinessProbe": PROBE}, {}, "server[ca] clients[alien] clients[alien_key] None"),
-    "root's password": ({"env": [ROOT]}, {}, "server[ca] clients[client] clients[its_key] root[word]"),
-    "a person's own": ({"env": [ROOT]}, {"cacert": "/a", "cert": "/c", "key": "/k"}, "/a /c /k None"),
-    "another user": ({"env": [ROOT]}, {"username": "me"}, "server[ca] clients[client] clients[its_key] None"),
-}
+@pytest.fixture
+def secured_api(api: FakeApiServer) -> FakeApiServer:
+    """An API server whose Secrets contain the TLS files and the password of etcd's root user."""
+    enable_tls(api)
+    api.put_secret("root", password=b"hunter2")
+    return api
 
 
-@rows("container, said, files", CREDENTIALS)
-def test_secrets_give_what_was_not_said(api: Api, container: Any, said: Any, files: str) -> None:
-    with_tls(api)
-    api.keep("root", word=b"hunter2")
-    api.container.update(container, env=api.container["env"] + container.get("env", []))
-
-    found = StatefulSetMembers(api.said(**said)).section()
-
-    assert f"{found.cacert} {found.cert} {found.key} {found.password_file}".replace("secret/shop/", "") == files
+def add_root_password_variable(api: FakeApiServer) -> None:
+    source = {"secretKeyRef": {"name": "root", "key": "password"}}
+    api.container["env"].append({"name": "ETCD_ROOT_PASSWORD", "valueFrom": source})
 
 
-def test_certificate_is_checked_against_the_members_own_name(api: Api) -> None:
-    with listening(tls_server(with_tls(api), "h2")) as api.ports["etcd-0"]:
-        connector = GrpcEtcdConnector(api.said(), clock=SystemClock())
+def assert_tls_from_secrets(section: EtcdSection, *, certificate: str = "client", key: str = "client_key") -> None:
+    assert str(section.cacert) == "secret/shop/server[ca]"
+    assert str(section.cert) == f"secret/shop/clients[{certificate}]"
+    assert str(section.key) == f"secret/shop/clients[{key}]"
+
+
+def test_selects_a_client_certificate_that_the_members_trust(secured_api: FakeApiServer) -> None:
+    section = StatefulSetMembers(secured_api.etcd_section()).section()
+
+    assert_tls_from_secrets(section)
+    assert section.password_file is None
+
+
+def test_prefers_the_client_certificate_of_the_readiness_probe(secured_api: FakeApiServer) -> None:
+    command = "etcdctl --cert /tls/untrusted --key=/tls/untrusted_key endpoint health"
+    secured_api.container["readinessProbe"] = {"exec": {"command": ["sh", "-c", command]}}
+
+    section = StatefulSetMembers(secured_api.etcd_section()).section()
+
+    assert_tls_from_secrets(section, certificate="untrusted", key="untrusted_key")
+    assert section.password_file is None
+
+
+def test_reads_the_root_password_from_its_secret(secured_api: FakeApiServer) -> None:
+    add_root_password_variable(secured_api)
+
+    section = StatefulSetMembers(secured_api.etcd_section()).section()
+
+    assert_tls_from_secrets(section)
+    assert str(section.password_file) == "secret/shop/root[password]"
+
+
+def test_configured_tls_files_take_precedence_over_secrets(secured_api: FakeApiServer) -> None:
+    add_root_password_variable(secured_api)
+
+    section = StatefulSetMembers(secured_api.etcd_section(cacert="/a", cert="/c", key="/k")).section()
+
+    assert section.cacert == Path("/a")
+    assert section.cert == Path("/c")
+    assert section.key == Path("/k")
+    assert section.password_file is None
+
+
+def test_root_password_is_not_used_for_another_user(secured_api: FakeApiServer) -> None:
+    add_root_password_variable(secured_api)
+
+    section = StatefulSetMembers(secured_api.etcd_section(username="me")).section()
+
+    assert_tls_from_secrets(section)
+    assert section.password_file is None
+
+
+def test_certificate_is_verified_against_the_host_name_of_the_member(api: FakeApiServer) -> None:
+    def serve(connection: socket.socket) -> None:
+        connection.recv(100)
+        connection.sendall(b"settings")
+
+    with listening(serve, tls=server_tls(enable_tls(api), "h2", verify_mode=ssl.CERT_REQUIRED)) as port:
+        api.forwarded_ports["etcd-0"] = port
+        connector = GrpcEtcdConnector(api.etcd_section(), clock=SystemClock())
         with closing(connector.connect(connector.endpoints[0])) as member, pytest.raises(EtcdError) as raised:
             member.status(deadline=3600)
 
     assert "is valid for localhost, 127.0.0.1, ::1, not etcd-0.etcd" in raised.value.message
 
 
-def test_service_that_all_advertise_gives_way_to_the_pods_names(api: Api) -> None:
-    with_tls(api)
-    api.add("--advertise-client-urls=https://localhost:2379", "--listen-client-urls=https://0.0.0.0:2479")
+def test_uses_pod_names_if_all_members_advertise_the_same_url(api: FakeApiServer) -> None:
+    enable_tls(api)
+    api.add_flags("--advertise-client-urls=https://localhost:2379", "--listen-client-urls=https://0.0.0.0:2479")
 
-    found = StatefulSetMembers(api.said()).section()
+    section = StatefulSetMembers(api.etcd_section()).section()
 
-    assert (found.endpoints[2], found.server_name) == ("https://etcd-2.etcd.shop.svc:2479", "localhost")
+    assert section.endpoints[2] == "https://etcd-2.etcd.shop.svc:2479"
+    assert section.server_name == "localhost"
 
 
-def test_set_is_followed_and_what_was_known_holds_while_the_api_is_away(api: Api) -> None:
-    with_tls(api)
-    api.refuse("secrets/", 403)
+def test_follows_changes_and_keeps_the_last_state_while_the_api_is_unavailable(api: FakeApiServer) -> None:
+    enable_tls(api)
+    api.fail_requests("secrets/", 403)
     now = [0.0]
-    members = StatefulSetMembers(api.said(), monotonic=lambda: now[0])
+    members = StatefulSetMembers(api.etcd_section(), monotonic=lambda: now[0])
     with pytest.raises(ConfigError, match="Secret"):
         members.section()
 
-    bend(api, "refuses.clear; spec.update replicas=5")
+    api.failures.clear()
+    api.spec["replicas"] = 5
     now[0] += 60
     until(lambda: len(members.endpoints) == 5)
-    api.keep("server", ca=b"rotated")
+    api.put_secret("server", ca=b"rotated")
     members.refresh()
     api.secrets.clear()
     members.refresh()
-    api.refuse("/", 503)
+    api.fail_requests("/", 503)
     members.refresh()
 
     assert vars(members.section().cacert) == {"body": b"rotated"}
-    assert str(members.section().key) == "secret/shop/clients[its_key]"
-    assert StatefulSetMembers(api.said(endpoints=[URL])).section().endpoints == (URL,)
+    assert str(members.section().key) == "secret/shop/clients[client_key]"
+    assert StatefulSetMembers(api.etcd_section(endpoints=[URL])).section().endpoints == (URL,)

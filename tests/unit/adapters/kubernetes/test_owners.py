@@ -1,4 +1,4 @@
-"""Who would undo a recovery. Columns: the set's metadata, what the API has by the end of its path, and who is found."""
+"""Detecting controllers that manage a StatefulSet and could undo a recovery."""
 
 from __future__ import annotations
 
@@ -7,140 +7,206 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.kubernetes.owners import find_owners
-from etcd_dr.domain.nodes.owners import raise_if_not_paused, resume_hints
+from etcd_dr.domain.nodes.owners import OwnerState, raise_if_not_paused, resume_hints
 from etcd_dr.errors import ApiDenied, OwnerActive, ResourceMissing
 from fakes.clock import MORNING
 from fakes.statefulset import Document, SetDocuments
 
 
-class Api(dict[str, Any]):
-    def get(self, path: str, **_: Any) -> Any:  # type: ignore[override]  # as KubernetesApi's
-        if path.count("/") == 2:
+class FakeApi:
+    """Implements `KubernetesApi.get`. `responses` maps the end of a path to a document or an exception."""
+
+    def __init__(self, responses: dict[str, Any]) -> None:
+        self._responses = responses
+
+    def get(self, path: str, **_: Any) -> Any:
+        if path.count("/") == 2:  # discovery of an API group
             return {"preferredVersion": {"groupVersion": "group/v1"}}
-        found = next((found for end, found in self.items() if path.endswith(end)), ResourceMissing(path))
-        if isinstance(found, Exception):
-            raise found
-        return found
+        for suffix, response in self._responses.items():
+            if path.endswith(suffix):
+                if isinstance(response, Exception):
+                    raise response
+                return response
+        raise ResourceMissing(path)
 
 
-def noted(values: Document, **more: Any) -> Document:
-    return {"annotations": values, **more}
+def annotated(values: Document, **metadata: Any) -> Document:
+    return {"annotations": values, **metadata}
 
 
-def owned(group: str, **more: Any) -> Document:
-    return {"ownerReferences": [{"apiVersion": f"{group}/v1", "kind": "Any", "name": "a"}], **more}
+def owned_by(group: str, **metadata: Any) -> Document:
+    return {"ownerReferences": [{"apiVersion": f"{group}/v1", "kind": "Any", "name": "a"}], **metadata}
 
 
-def helm(*states: str) -> Document:
-    return {"/secrets": {"items": [{"metadata": {"labels": {"version": f"{9 + n}", "status": s}}} for n, s in enumerate(states)]}}  # fmt: skip
+def helm_releases(*states: str) -> Document:
+    """Return the Secrets of consecutive Helm revisions. They start at 9, so that sorting them as text would fail."""
+    labels = [{"version": str(revision), "status": state} for revision, state in enumerate(states, start=9)]
+    return {"/secrets": {"items": [{"metadata": {"labels": values}} for values in labels]}}
 
 
-ID, APP = "argocd.argoproj.io/tracking-id", "argocd/applications/a"
-AUTO: Document = {"spec": {"syncPolicy": {"automated": {}}}}
-ARGO, SAID = {ID: "a:apps/StatefulSet:shop/etcd"}, "etcd-dr.io/paused-argo-cd"
-INSTANCE, HELM = {"labels": {"app.kubernetes.io/instance": "a"}}, noted({"meta.helm.sh/release-name": "a"})
-FLUX, DRUID, HYPERSHIFT = "kustomize.toolkit.fluxcd.io", "druid.gardener.cloud", owned("hypershift.openshift.io")
+TRACKING_ID = "argocd.argoproj.io/tracking-id"
+APPLICATION = "argocd/applications/a"
+AUTO_SYNC: Document = {"spec": {"syncPolicy": {"automated": {}}}}
+ARGO = {TRACKING_ID: "a:apps/StatefulSet:shop/etcd"}
+PAUSE_CONFIRMATION = "etcd-dr.io/paused-argo-cd"
+INSTANCE = {"labels": {"app.kubernetes.io/instance": "a"}}
+HELM = annotated({"meta.helm.sh/release-name": "a"})
+FLUX = "kustomize.toolkit.fluxcd.io"
+DRUID = "druid.gardener.cloud"
+HYPERSHIFT = owned_by("hypershift.openshift.io")
 SUSPENDED = {f"{DRUID}/suspend-etcd-spec-reconcile": ""}
 
 
 @pytest.mark.parametrize(
-    ("metadata", "api", "expected"),
+    ("metadata", "responses", "expected"),
     [
-        pytest.param(noted(ARGO), {APP: AUTO}, "argo-cd active", id="argo syncs"),
         pytest.param(
-            noted(ARGO),
-            {APP: {**AUTO, "metadata": noted({"argocd.argoproj.io/skip-reconcile": "true"})}},
-            "argo-cd paused",
-            id="argo skips",
+            annotated(ARGO),
+            {APPLICATION: AUTO_SYNC},
+            [("argo-cd", OwnerState.ACTIVE)],
+            id="Argo CD with automated sync",
         ),
-        pytest.param(noted(ARGO), {APP: {}}, "", id="argo that syncs by hand is none"),
-        pytest.param(noted({ID: "a:x/Etcd:shop/etcd"}), {APP: AUTO}, "", id="nor is an id that was copied"),
-        pytest.param(INSTANCE, {APP: AUTO}, "", id="nor the label alone"),
+        pytest.param(
+            annotated(ARGO),
+            {APPLICATION: {**AUTO_SYNC, "metadata": annotated({"argocd.argoproj.io/skip-reconcile": "true"})}},
+            [("argo-cd", OwnerState.PAUSED)],
+            id="Argo CD with skip-reconcile",
+        ),
+        pytest.param(annotated(ARGO), {APPLICATION: {}}, [], id="Argo CD with manual sync"),
+        pytest.param(
+            annotated({TRACKING_ID: "a:x/Etcd:shop/etcd"}),
+            {APPLICATION: AUTO_SYNC},
+            [],
+            id="tracking ID copied from another object",
+        ),
+        pytest.param(INSTANCE, {APPLICATION: AUTO_SYNC}, [], id="instance label only"),
         pytest.param(
             {**INSTANCE, "managedFields": [{"manager": "argocd-controller"}]},
-            {"v1/applications": {"items": [AUTO]}},
-            "argo-cd active",
-            id="but with argo as a writer",
-        ),
-        pytest.param(noted(ARGO), {APP: ApiDenied("")}, "argo-cd unknown", id="no right to see"),
-        pytest.param(noted({**ARGO, SAID: "2026-08-21T03:00:00Z"}), {}, "argo-cd said-paused", id="a person says it"),
-        pytest.param(
-            noted({**ARGO, SAID: "2026-08-20T03:30:00Z"}), {}, "argo-cd unknown", id="an old statement is none"
+            {"v1/applications": {"items": [AUTO_SYNC]}},
+            [("argo-cd", OwnerState.ACTIVE)],
+            id="instance label and Argo CD as field manager",
         ),
         pytest.param(
-            noted({**ARGO, SAID: "true"}), {APP: AUTO}, "argo-cd active", id="no statement overrules what is seen"
+            annotated(ARGO),
+            {APPLICATION: ApiDenied("")},
+            [("argo-cd", OwnerState.UNKNOWN)],
+            id="no permission to read the Application",
         ),
-        pytest.param(noted({f"{FLUX}/name": "a"}), {}, "flux-kustomization active", id="flux applies"),
         pytest.param(
-            noted({f"{FLUX}/name": "a", f"{FLUX}/reconcile": "disabled"}),
+            annotated({**ARGO, PAUSE_CONFIRMATION: "2026-08-21T03:00:00Z"}),
             {},
-            "flux-kustomization paused",
-            id="flux leaves it alone",
+            [("argo-cd", OwnerState.SAID_PAUSED)],
+            id="user confirmed the pause",
         ),
         pytest.param(
-            noted({"helm.toolkit.fluxcd.io/name": "a"}),
-            {"helmreleases/a": {"spec": {"suspend": True}}},
-            "flux-helmrelease paused",
-            id="flux is suspended",
+            annotated({**ARGO, PAUSE_CONFIRMATION: "2026-08-20T03:30:00Z"}),
+            {},
+            [("argo-cd", OwnerState.UNKNOWN)],
+            id="confirmation has expired",
         ),
-        pytest.param(HELM, helm("deployed", "pending-upgrade"), "helm unknown", id="helm upgrades"),
-        pytest.param(HELM, helm("pending-upgrade", "deployed"), "", id="helm was killed long ago"),
+        pytest.param(
+            annotated({**ARGO, PAUSE_CONFIRMATION: "true"}),
+            {APPLICATION: AUTO_SYNC},
+            [("argo-cd", OwnerState.ACTIVE)],
+            id="confirmation does not override the observed state",
+        ),
+        pytest.param(
+            annotated({f"{FLUX}/name": "a"}), {}, [("flux-kustomization", OwnerState.ACTIVE)], id="Flux Kustomization"
+        ),
+        pytest.param(
+            annotated({f"{FLUX}/name": "a", f"{FLUX}/reconcile": "disabled"}),
+            {},
+            [("flux-kustomization", OwnerState.PAUSED)],
+            id="Flux with reconciliation disabled",
+        ),
+        pytest.param(
+            annotated({"helm.toolkit.fluxcd.io/name": "a"}),
+            {"helmreleases/a": {"spec": {"suspend": True}}},
+            [("flux-helmrelease", OwnerState.PAUSED)],
+            id="suspended Flux HelmRelease",
+        ),
+        pytest.param(
+            HELM,
+            helm_releases("deployed", "pending-upgrade"),
+            [("helm", OwnerState.UNKNOWN)],
+            id="pending Helm upgrade",
+        ),
+        pytest.param(
+            HELM, helm_releases("pending-upgrade", "deployed"), [], id="interrupted Helm upgrade in an earlier revision"
+        ),
         pytest.param(
             HYPERSHIFT,
             {"planes/a": {"spec": {"pausedUntil": "2026-08-01T00:00:00Z"}}},
-            "hypershift active",
-            id="hypershift's pause is over",
+            [("hypershift", OwnerState.ACTIVE)],
+            id="HyperShift pause has expired",
         ),
         pytest.param(
             HYPERSHIFT,
             {"planes/a": {"spec": {"pausedUntil": "true"}}, "jobs/etcd-recovery": {}},
-            "hypershift paused, hypershift-job active",
-            id="its job outlasts the pause",
+            [("hypershift", OwnerState.PAUSED), ("hypershift-job", OwnerState.ACTIVE)],
+            id="HyperShift recovery job runs during the pause",
         ),
         pytest.param(
-            owned(DRUID), {"etcds/a": {"metadata": noted(SUSPENDED)}}, "etcd-druid active", id="druid still protects"
+            owned_by(DRUID),
+            {"etcds/a": {"metadata": annotated(SUSPENDED)}},
+            [("etcd-druid", OwnerState.ACTIVE)],
+            id="etcd-druid with component protection",
         ),
         pytest.param(
-            owned(DRUID),
-            {"etcds/a": {"metadata": noted({**SUSPENDED, f"{DRUID}/disable-etcd-component-protection": ""})}},
-            "etcd-druid paused",
-            id="druid is paused",
+            owned_by(DRUID),
+            {"etcds/a": {"metadata": annotated({**SUSPENDED, f"{DRUID}/disable-etcd-component-protection": ""})}},
+            [("etcd-druid", OwnerState.PAUSED)],
+            id="etcd-druid is paused",
         ),
         pytest.param(
-            owned("operator.etcd.io"),
+            owned_by("operator.etcd.io"),
             {"manager": {"spec": {"replicas": 0}, "status": {"replicas": 1}}},
-            "etcd-operator active",
-            id="the operator's pod has not ended",
+            [("etcd-operator", OwnerState.ACTIVE)],
+            id="etcd-operator pod is still terminating",
         ),
-        pytest.param(owned("example.com"), {}, "controller unknown", id="any other controller"),
+        pytest.param(owned_by("example.com"), {}, [("controller", OwnerState.UNKNOWN)], id="unknown controller"),
     ],
 )
-def test_owner_is_known_and_refused_unless_paused(metadata: Document, api: Document, expected: str) -> None:
+def test_detects_owners_and_requires_them_to_be_paused(
+    metadata: Document, responses: Document, expected: list[tuple[str, OwnerState]]
+) -> None:
     documents = SetDocuments()
     documents.document["metadata"] |= metadata
 
-    owners = find_owners(Api(api), documents.report(), now=MORNING)
+    owners = find_owners(FakeApi(responses), documents.report(), now=MORNING)
 
-    assert ", ".join(f"{each.name} {each.state}" for each in owners) == expected
-    if expected.endswith(("active", "unknown")):
-        with pytest.raises(OwnerActive, match="may still be active") as refused:
+    assert [(owner.name, owner.state) for owner in owners] == expected
+    states = {owner.state for owner in owners}
+    if states & {OwnerState.ACTIVE, OwnerState.UNKNOWN}:
+        with pytest.raises(OwnerActive, match="may still be active") as raised:
             raise_if_not_paused(owners, statefulset="shop/etcd")
-        assert ("etcd-dr.io/paused-" in refused.value.next_step) == expected.endswith("unknown")
+        offers_confirmation = "etcd-dr.io/paused-" in raised.value.next_step
+        assert offers_confirmation == (OwnerState.UNKNOWN in states)
     else:
         raise_if_not_paused(owners, statefulset="shop/etcd")
         assert len(resume_hints(owners)) == len(owners)
 
 
-@pytest.mark.parametrize("on", [{"env": [{"name": "ETCD_DISASTER_RECOVERY", "value": "yes"}]},
-                                {"lifecycle": {"preStop": {"exec": {"command": ["/opt/bitnami/scripts/etcd/prestop.sh"]}}}}])  # fmt: skip
-def test_bitnami_is_turned_off_without_a_restart_and_its_old_pods_still_count(on: Document) -> None:
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        pytest.param("env", [{"name": "ETCD_DISASTER_RECOVERY", "value": "yes"}], id="disaster recovery"),
+        pytest.param(
+            "lifecycle", {"preStop": {"exec": {"command": ["/opt/bitnami/scripts/etcd/prestop.sh"]}}}, id="preStop hook"
+        ),
+    ],
+)
+def test_bitnami_scripts_are_paused_in_the_template_and_then_in_running_pods(key: str, value: object) -> None:
+    """The OnDelete update strategy prevents a restart, so existing pods keep the old settings."""
     documents = SetDocuments()
-    documents.container |= on
+    documents.container[key] = value
     documents.make_pod("etcd-1")
-    [before] = find_owners(Api(), documents.report())
-    del documents.container[next(iter(on))]
-    [after] = find_owners(Api(), documents.report())
 
-    assert (before.state, after.state) == ("active", "unknown")
+    [before] = find_owners(FakeApi({}), documents.report())
+    del documents.container[key]
+    [after] = find_owners(FakeApi({}), documents.report())
+
+    assert before.state is OwnerState.ACTIVE
+    assert after.state is OwnerState.UNKNOWN
     assert '"type":"OnDelete"' in before.pause_commands[0]
     assert [command.partition(" -c ")[0] for command in after.pause_commands] == ["kubectl -n shop exec etcd-1"]

@@ -1,4 +1,4 @@
-"""What anybody may have written into a request, and what we write into it."""
+"""Parsing and serializing the custom resources that request snapshots and drills."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from fakes.clock import MORNING
 
 
 def document(spec: Any = None, status: Any = None, **metadata: Any) -> dict[str, Any]:
-    named = {"name": "now", "uid": "u", "resourceVersion": "7", "creationTimestamp": "2026-08-20T03:00:00Z"}
-    return {"metadata": {**named, **metadata}, "spec": spec, "status": status}
+    defaults = {"name": "now", "uid": "u", "resourceVersion": "7", "creationTimestamp": "2026-08-20T03:00:00Z"}
+    return {"metadata": {**defaults, **metadata}, "spec": spec, "status": status}
 
 
-def test_a_spec_without_our_schema_is_malformed_and_no_error() -> None:
-    """A server that has another definition lets anything in."""
+def test_invalid_spec_is_marked_as_malformed_without_raising() -> None:
+    """An API server with a different CRD may accept any spec."""
     lifetimes = [{"ttlSecondsAfterFinished": value} for value in ("1h", -1, True)]
     fields = [{"cluster": ""}, {"cluster": 7}, {"pin": "yes"}, {"note": ["x"]}, {"snapshot": 1}, *lifetimes]
 
@@ -23,42 +23,54 @@ def test_a_spec_without_our_schema_is_malformed_and_no_error() -> None:
         assert parse_request(RequestKind.SNAPSHOT, document(spec)).malformed, spec
 
 
-def test_a_status_that_nobody_of_us_wrote_says_nothing_and_never_raises() -> None:
-    done = {"phase": "Completed", "snapshotID": "x"}
-    odd = [{"takenAt": "yesterday", "finishedAt": 4}, {"takenAt": "2026-08-20T03:00:00Z", "revision": "many"}]
+def test_invalid_status_is_ignored_without_raising() -> None:
+    completed = {"phase": "Completed", "snapshotID": "x"}
+    invalid_fields = [
+        {"takenAt": "yesterday", "finishedAt": 4},
+        {"takenAt": "2026-08-20T03:00:00Z", "revision": "many"},
+    ]
 
-    for status in ("done", {"phase": "Dreaming"}, {"error": "boom", "proofs": 3}, done, *(done | each for each in odd)):
-        seen = parse_request(RequestKind.SNAPSHOT, document({"cluster": "prod"}, status))
-        assert (seen.result, seen.failure) == (None, None), status
+    for status in (
+        "done",
+        {"phase": "Dreaming"},
+        {"error": "boom", "proofs": 3},
+        completed,
+        *(completed | fields for fields in invalid_fields),
+    ):
+        request = parse_request(RequestKind.SNAPSHOT, document({"cluster": "prod"}, status))
+        assert request.result is None, status
+        assert request.failure is None, status
 
 
-def test_a_condition_keeps_its_time_while_it_stays() -> None:
-    """`lastTransitionTime` tells when something became true, not when it was last said."""
+def test_unchanged_condition_keeps_its_last_transition_time() -> None:
     before = [{"type": "Accepted", "status": "True", "lastTransitionTime": "2026-08-19T00:00:00Z"}]
-    stays = RequestCondition("Accepted", holds=True, reason="Admitted", message="still")
+    unchanged = RequestCondition("Accepted", holds=True, reason="Admitted", message="still")
     status = RequestStatus(
-        RequestPhase.RUNNING, (stays, RequestCondition("Failed", holds=False, reason="No", message="not"))
+        RequestPhase.RUNNING, (unchanged, RequestCondition("Failed", holds=False, reason="No", message="not"))
     )
 
     composed = compose_status(RequestKind.SNAPSHOT, status, observed=(3, before), now=MORNING)
 
-    times = [each["lastTransitionTime"] for each in composed["conditions"]]
-    assert (times, composed["observedGeneration"]) == (["2026-08-19T00:00:00Z", "2026-08-20T03:00:00Z"], 3)
+    times = [condition["lastTransitionTime"] for condition in composed["conditions"]]
+    assert times == ["2026-08-19T00:00:00Z", "2026-08-20T03:00:00Z"]
+    assert composed["observedGeneration"] == 3
 
 
-def test_what_a_status_no_longer_has_is_taken_away() -> None:
-    """A merge patch keeps what it does not name: so everything is named."""
+def test_status_patch_sets_unused_fields_to_null() -> None:
+    """A merge patch leaves omitted fields unchanged."""
     composed = compose_status(RequestKind.SNAPSHOT, RequestStatus(RequestPhase.PENDING), observed=None, now=MORNING)
 
-    assert (composed["claimedBy"], composed["snapshotID"], composed["error"]) == (None, None, None)
+    assert composed["claimedBy"] is None
+    assert composed["snapshotID"] is None
+    assert composed["error"] is None
 
 
-def test_names_of_records_are_names_that_the_api_takes() -> None:
-    """A cluster may have an underscore in its name, an object may not."""
+def test_record_name_is_a_valid_object_name() -> None:
+    """Cluster names can contain underscores, but object names cannot."""
     assert record_name("prod_eu", "20260820T030000Z-9f2c41d07b6a") == "prod-eu-20260820t030000z-9f2c41d07b6a"
 
 
-def test_a_wish_says_only_what_was_said() -> None:
-    """Defaults are the definition's."""
+def test_new_request_contains_only_the_specified_fields() -> None:
+    """The CRD provides the defaults."""
     assert compose_request(RequestSpec(RequestKind.DRILL, "prod"))["spec"] == {"cluster": "prod"}
     assert compose_request(RequestSpec(RequestKind.DRILL, "prod_eu"))["metadata"] == {"generateName": "prod-eu-"}

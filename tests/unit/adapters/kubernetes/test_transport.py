@@ -7,7 +7,7 @@ import json
 import select
 import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime, timedelta
@@ -32,7 +32,8 @@ from fakes.statefulset import SetDocuments
 
 SECONDS = 60
 NOW = datetime.now(UTC)
-YESTERDAY, TOMORROW = NOW - timedelta(days=1), NOW + timedelta(days=1)
+YESTERDAY = NOW - timedelta(days=1)
+TOMORROW = NOW + timedelta(days=1)
 PLUGIN_VERSION = "client.authentication.k8s.io/v1"
 
 
@@ -44,7 +45,7 @@ class Cluster(ExitStack):
         self.directory = directory
         self.authority = LocalAuthority(directory, valid_from=YESTERDAY - timedelta(days=1), valid_until=TOMORROW)
         self.tls = server_tls(self.authority.issue("server"), verify_mode=ssl.CERT_OPTIONAL)
-        self.port = self.enter_context(listening(partial(Http, self._answer), tls=self.tls))
+        self.port = self.enter_context(listening(partial(Http, self._respond), tls=self.tls))
         self.users: list[str] = []
 
     def write_kubeconfig(self, user: dict[str, Any], **cluster: str) -> Path:
@@ -69,7 +70,7 @@ class Cluster(ExitStack):
         script = "echo >> calls; cat credential-$(wc -l < calls)"
         return {"exec": {"apiVersion": PLUGIN_VERSION, "command": "sh", "args": ["-c", script]}}
 
-    def _answer(self, request: Http) -> None:
+    def _respond(self, request: Http) -> None:
         user = request.headers.get("Authorization", "").removeprefix("Bearer ")
         if certificate := request.connection.getpeercert():
             user = certificate["subject"][0][0][1]
@@ -168,6 +169,7 @@ def echo(api: KubernetesApi) -> None:
         assert websocket.receive(seconds=SECONDS) == b"hello"
 
 
+ApiCall = Callable[[KubernetesApi], None]
 every_call = pytest.mark.parametrize("call", [get, create, watch, echo])
 
 
@@ -177,7 +179,9 @@ def certificate_status(files: TlsFiles) -> dict[str, str]:
 
 @every_call
 @pytest.mark.parametrize("scheme", ["socks5", "socks5h", "http", "https"])
-def test_call_goes_through_the_proxy_which_resolves_the_server_name(cluster, monkeypatch, scheme, call):
+def test_call_goes_through_the_proxy_which_resolves_the_server_name(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, scheme: str, call: ApiCall
+) -> None:
     monkeypatch.setenv("no_proxy", "localhost")  # kubectl does not apply it to proxy-url
     proxy = Proxy(cluster.port)
     serve = proxy.serve_socks if scheme.startswith("socks") else proxy.serve_http
@@ -190,7 +194,9 @@ def test_call_goes_through_the_proxy_which_resolves_the_server_name(cluster, mon
 
 
 @every_call
-def test_proxy_variable_does_not_apply_to_a_server_on_loopback(cluster, monkeypatch, call):
+def test_proxy_variable_does_not_apply_to_a_server_on_loopback(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, call: ApiCall
+) -> None:
     monkeypatch.setenv("no_proxy", "")
     monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{cluster.enter_context(closed_port())}")
 
@@ -198,14 +204,14 @@ def test_proxy_variable_does_not_apply_to_a_server_on_loopback(cluster, monkeypa
 
 
 @pytest.mark.parametrize("url", ["ftp://jane:secret@127.0.0.1", "socks5://", "http://127.0.0.1:port"])
-def test_invalid_proxy_url_is_a_configuration_error(cluster, url):
+def test_invalid_proxy_url_is_a_configuration_error(cluster: Cluster, url: str) -> None:
     with pytest.raises(ConfigError, match="proxy") as raised:
         cluster.connect({"token": "valid"}, **{"proxy-url": url})
 
     assert "secret" not in str(raised.value)
 
 
-def test_idle_port_forward_gets_pings(cluster, monkeypatch):
+def test_idle_port_forward_gets_pings(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream, "PING_SECONDS", 0.01)
     statefulset = StatefulSetApi(cluster.connect({"token": "valid"}), "etcd")
     tunnel = PortForward(
@@ -217,14 +223,14 @@ def test_idle_port_forward_gets_pings(cluster, monkeypatch):
 
 
 @every_call
-def test_rejected_token_is_renewed(cluster, call):
+def test_rejected_token_is_renewed(cluster: Cluster, call: ApiCall) -> None:
     call(cluster.connect(cluster.plugin({"token": "revoked"}, {"token": "valid"})))
 
     assert cluster.users == ["revoked", "valid"]
 
 
 @every_call
-def test_rejected_certificate_is_renewed(cluster, call):
+def test_rejected_certificate_is_renewed(cluster: Cluster, call: ApiCall) -> None:
     certificates = [certificate_status(cluster.authority.issue(name)) for name in ("revoked", "valid")]
 
     call(cluster.connect(cluster.plugin(*certificates)))
@@ -233,7 +239,7 @@ def test_rejected_certificate_is_renewed(cluster, call):
 
 
 @every_call
-def test_expired_certificate_is_renewed_before_it_is_used(cluster, call):
+def test_expired_certificate_is_renewed_before_it_is_used(cluster: Cluster, call: ApiCall) -> None:
     expired = certificate_status(cluster.authority.issue("expired", valid_until=YESTERDAY))
     expired["expirationTimestamp"] = f"{YESTERDAY:%Y-%m-%dT%H:%M:%SZ}"
 
@@ -243,7 +249,7 @@ def test_expired_certificate_is_renewed_before_it_is_used(cluster, call):
 
 
 @every_call
-def test_certificate_that_fails_the_tls_handshake_is_renewed(cluster, call):
+def test_certificate_that_fails_the_tls_handshake_is_renewed(cluster: Cluster, call: ApiCall) -> None:
     cluster.tls.maximum_version = ssl.TLSVersion.TLSv1_2  # with TLS 1.3, the alert races with the request
     expired = certificate_status(cluster.authority.issue("expired", valid_until=YESTERDAY))
 
@@ -252,7 +258,7 @@ def test_certificate_that_fails_the_tls_handshake_is_renewed(cluster, call):
     assert cluster.users == ["valid"]
 
 
-def test_concurrent_requests_run_the_plugin_once(cluster):
+def test_concurrent_requests_run_the_plugin_once(cluster: Cluster) -> None:
     api = cluster.connect(cluster.plugin({"token": "revoked"}, {"token": "valid"}))
 
     with ThreadPoolExecutor(8) as pool:
@@ -261,14 +267,14 @@ def test_concurrent_requests_run_the_plugin_once(cluster):
     assert (cluster.directory / "calls").read_text() == "\n\n"
 
 
-def test_token_that_the_user_wrote_to_the_kubeconfig_in_the_meantime_is_used(cluster):
+def test_token_that_the_user_wrote_to_the_kubeconfig_in_the_meantime_is_used(cluster: Cluster) -> None:
     api = cluster.connect({"token": "revoked"})
     cluster.write_kubeconfig({"token": "valid"})
 
     get(api)
 
 
-def test_credentials_for_another_server_are_not_used(cluster):
+def test_credentials_for_another_server_are_not_used(cluster: Cluster) -> None:
     api = cluster.connect({"token": "revoked"})
     cluster.write_kubeconfig({"token": "valid"}, server=f"https://localhost:{cluster.port}")
 
@@ -279,7 +285,7 @@ def test_credentials_for_another_server_are_not_used(cluster):
 
 
 @pytest.mark.parametrize("tokens", [["revoked"], ["revoked", "revoked"]], ids=["plug-in fails", "rejected again"])
-def test_failed_renewal_advises_a_login_and_not_a_role(cluster, tokens):
+def test_failed_renewal_advises_a_login_and_not_a_role(cluster: Cluster, tokens: list[str]) -> None:
     api = cluster.connect(cluster.plugin(*({"token": token} for token in tokens)))
 
     with pytest.raises(NodeDenied) as raised, as_node_errors("etcd-0"):

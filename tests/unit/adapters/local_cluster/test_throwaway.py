@@ -1,4 +1,4 @@
-"""The throw-away member of a drill hears a wish to stop whenever it comes."""
+"""Cancellation of the temporary member that a drill starts."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from etcd_dr.errors import Cancelled
 from etcd_dr.ports.programs import EtcdProgram
 
 
-class EndlessPrograms:
-    """An etcd that starts and never serves."""
+class HangingEtcdPrograms:
+    """Provides an etcd that starts but never becomes ready."""
 
     search_locations: Sequence[str] = ()
 
@@ -30,8 +30,8 @@ class EndlessPrograms:
         return (EtcdProgram("etcd", self._program, EtcdVersion(3, 5, 30)),)
 
 
-class StoppedBefore:
-    """A switch that was thrown: whoever asks to be called is called before anything else happens."""
+class AlreadyCancelled:
+    """A cancellation that runs each callback synchronously when it is registered."""
 
     is_cancelled = True
     reason = "SIGTERM"
@@ -42,23 +42,26 @@ class StoppedBefore:
         yield
 
 
-class Unused:
+class UnusedConnection:
     def close(self) -> None:
         pass
 
 
-def test_wish_to_stop_that_comes_before_the_process_ends_it(tmp_path: Path) -> None:
-    """There is nothing to end yet, and nobody says it twice: the drill would wait for its etcd to the deadline."""
+def test_cancellation_before_the_process_starts_stops_the_member(tmp_path: Path) -> None:
+    """The callback runs only once, before the process exists.
+
+    If it were lost, the drill would wait until its deadline.
+    """
     (tmp_path / "data" / "member" / "snap").mkdir(parents=True)
     (tmp_path / "data" / "member" / "snap" / "db").touch()
-    programs: Any = EndlessPrograms(tmp_path)
-    connection: Any = Unused()
+    programs: Any = HangingEtcdPrograms(tmp_path)
+    connection: Any = UnusedConnection()
     members = TemporaryMemberHost(
         programs, connect=lambda _endpoint, _tls: (connection, connection), clock=SystemClock()
     )
 
     with (
         pytest.raises(Cancelled),
-        members.run(tmp_path / "data", name="drill", server=None, cancellation=StoppedBefore(), deadline=20),
+        members.run(tmp_path / "data", name="drill", server=None, cancellation=AlreadyCancelled(), deadline=20),
     ):
-        raise AssertionError("it never serves")
+        pytest.fail("the member must not become ready")

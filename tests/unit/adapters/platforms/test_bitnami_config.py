@@ -20,7 +20,7 @@ FILE = f"{DIRECTORY}etcd.yaml"
 
 @pytest.fixture
 def api(tmp_path: Path) -> Iterator[PodApi]:
-    """Serve a StatefulSet like that of Bitnami's chart, with the ConfigMap `settings` in the configuration directory."""
+    """Serve a Bitnami StatefulSet with the ConfigMap `settings` mounted in the configuration directory."""
     with PodApi(tmp_path) as server:
         container = server.documents.container
         del container["command"]
@@ -49,49 +49,62 @@ def node(pods: StatefulSetControlPlane) -> PodNode:
     return pods.nodes[1]
 
 
-def test_file_overrides_the_variables(api, node):
+def test_file_overrides_the_variables(api: PodApi, node: PodNode) -> None:
     launch = node.inspect(deadline=DEADLINE).etcd
 
-    assert (launch.config_file, launch.data_dir) == (FILE, f"{api.volume}/from-file")
+    assert launch.config_file == FILE
+    assert launch.data_dir == f"{api.volume}/from-file"
     assert launch.settings["quota-backend-bytes"] == "8000"
 
 
-def test_file_can_be_a_single_key_with_another_name(api, node):
+def test_file_can_be_a_single_key_with_another_name(api: PodApi, node: PodNode) -> None:
     api.config_maps["settings"] = {"custom": api.config_maps["settings"]["etcd.yaml"]}
     api.documents.container["volumeMounts"][1] |= {"mountPath": FILE, "subPath": "custom"}
 
     assert node.inspect(deadline=DEADLINE).etcd.data_dir == f"{api.volume}/from-file"
 
 
-def test_file_that_the_script_does_not_read_is_ignored(api, node):
+def test_file_that_the_script_does_not_read_is_ignored(api: PodApi, node: PodNode) -> None:
     api.config_maps["settings"] = {"etcd.conf.yml": api.config_maps["settings"]["etcd.yaml"]}
 
     launch = node.inspect(deadline=DEADLINE).etcd
 
-    assert (launch.config_file, launch.data_dir) == ("", f"{api.volume}/from-variable")
+    assert launch.config_file == ""
+    assert launch.data_dir == f"{api.volume}/from-variable"
 
 
-def test_variables_apply_if_the_config_map_is_forbidden_and_the_utility_pod_finds_no_file(api, node):
+def test_variables_apply_if_the_config_map_is_forbidden_and_the_utility_pod_finds_no_file(
+    api: PodApi, node: PodNode
+) -> None:
     api.forbidden_kinds = {"configmaps"}
 
     launch = node.inspect(deadline=DEADLINE).etcd
 
-    assert (launch.config_file, launch.data_dir) == ("", f"{api.volume}/from-variable")
+    assert launch.config_file == ""
+    assert launch.data_dir == f"{api.volume}/from-variable"
     assert len(api.created) == 1
 
 
-def test_file_is_read_for_a_member_whose_pvc_is_lost(api, node):
+def test_file_is_read_for_a_member_whose_pvc_is_lost(api: PodApi, node: PodNode) -> None:
     api.documents.lose_claim("etcd-1")
 
     report = node.inspect(deadline=DEADLINE)
 
-    assert (report.data.directory, report.data.exists) == (f"{api.volume}/from-file", False)
+    assert report.data.directory == f"{api.volume}/from-file"
+    assert report.data.exists is False
 
 
 @pytest.mark.parametrize(
     ("key", "command"), [("etcd.yaml", ["etcd", f"--config-file={FILE}"]), ("etcd.conf.yml", ["etcd"])]
 )
-def test_recovery_starts_etcd_with_the_flags_of_the_script(api, pods, node, monkeypatch, key, command):
+def test_recovery_starts_etcd_with_the_flags_of_the_script(
+    api: PodApi,
+    pods: StatefulSetControlPlane,
+    node: PodNode,
+    monkeypatch: pytest.MonkeyPatch,
+    key: str,
+    command: list[str],
+) -> None:
     api.config_maps["settings"] = {key: api.config_maps["settings"]["etcd.yaml"]}
     api.documents.hold()
     api.documents.make_pod("etcd-1")

@@ -1,12 +1,14 @@
-"""Which of a node's certificates is used as etcd's client certificate."""
+"""Selecting the etcd client certificate from the certificates on a node."""
 
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
-from etcd_dr.adapters.platforms.client_certificate import read_client_tls
+from etcd_dr.adapters.platforms.client_certificate import ClientTls, read_client_tls
 from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
 from etcd_dr.domain.nodes.discovery import NodeClientFiles
 
@@ -14,7 +16,7 @@ NOW = datetime(2026, 8, 20, tzinfo=UTC)
 
 
 @pytest.fixture
-def select(tmp_path):
+def select(tmp_path: Path) -> Callable[..., ClientTls]:
     """Return a function that selects among the certificates `valid`, `expired`, `garbage`, `keyless` and `missing`."""
     for name, days in (("valid", 1), ("expired", -1), ("garbage", 1), ("keyless", 1)):
         valid = {"valid_from": NOW - timedelta(days=9), "valid_until": NOW + timedelta(days=days)}
@@ -22,33 +24,42 @@ def select(tmp_path):
     (tmp_path / "garbage/client.crt").write_text("not a certificate")
     (tmp_path / "keyless/client.key").unlink()
 
-    def select(names, *, is_local=True):
+    def select(names: list[str], *, is_local: bool = True) -> ClientTls:
         files = ("ca.crt", "client.crt", "client.key")
-        candidates = [NodeClientFiles(*(str(tmp_path / name / file) for file in files)) for name in names.split()]
-        visit = NodeSession.start(LocalShell("cp1", location="test", cancellation=CancellationSwitch()), deadline=60)
-        return read_client_tls(visit, candidates, is_local=is_local, now=NOW)
+        candidates = [NodeClientFiles(*(str(tmp_path / name / file) for file in files)) for name in names]
+        session = NodeSession.start(LocalShell("cp1", location="test", cancellation=CancellationSwitch()), deadline=60)
+        return read_client_tls(session, candidates, is_local=is_local, now=NOW)
 
     return select
 
 
 @pytest.mark.parametrize(
     ("candidates", "expected"),
-    [("expired valid", "valid"), ("missing garbage keyless valid", "valid"), ("garbage expired", "expired")],
+    [
+        pytest.param(["expired", "valid"], "valid", id="prefers a valid certificate"),
+        pytest.param(["missing", "garbage", "keyless", "valid"], "valid", id="skips unusable files"),
+        pytest.param(["garbage", "expired"], "expired", id="falls back to an expired certificate"),
+    ],
 )
-def test_first_usable_certificate_is_selected(select, tmp_path, candidates, expected):
+def test_first_usable_certificate_is_selected(
+    select: Callable[..., ClientTls], tmp_path: Path, candidates: list[str], expected: str
+) -> None:
     tls = select(candidates)
 
-    assert (tls.cert, tls.key) == (tmp_path / expected / "client.crt", tmp_path / expected / "client.key")
+    assert tls.cert == tmp_path / expected / "client.crt"
+    assert tls.key == tmp_path / expected / "client.key"
 
 
-def test_authority_is_returned_even_without_a_client_certificate(select, tmp_path):
-    tls = select("keyless")
+def test_ca_is_returned_even_without_a_client_certificate(select: Callable[..., ClientTls], tmp_path: Path) -> None:
+    tls = select(["keyless"])
 
-    assert (tls.cacert, tls.cert, tls.key) == (tmp_path / "keyless/ca.crt", None, None)
+    assert tls.cacert == tmp_path / "keyless/ca.crt"
+    assert tls.cert is None
+    assert tls.key is None
 
 
-def test_files_from_another_machine_are_held_in_memory(select, tmp_path):
-    key = select("valid", is_local=False).key
+def test_files_from_another_machine_are_held_in_memory(select: Callable[..., ClientTls], tmp_path: Path) -> None:
+    key = select(["valid"], is_local=False).key
 
     assert str(key) == f"cp1:{tmp_path}/valid/client.key"
     assert key.body == (tmp_path / "valid/client.key").read_bytes()

@@ -1,4 +1,4 @@
-"""The utility pod: how scripts reach it, which access it has to a volume, and what a recovery checks first."""
+"""The utility pod: running scripts, access to volumes, and the preflight checks of a recovery."""
 
 from __future__ import annotations
 
@@ -65,7 +65,9 @@ def stop_member(api: PodApi) -> None:
 
 
 @pytest.mark.parametrize("shell", ["dash", "bash", "busybox"])
-def test_long_script_and_unusual_arguments_arrive_unchanged(api, node, stock_program, shell):
+def test_long_script_and_unusual_arguments_arrive_unchanged(
+    api: PodApi, node: PodNode, stock_program: Callable[[str], Path], shell: str
+) -> None:
     program = stock_program(shell) if shell == "busybox" else shutil.which(shell)
     if program is None:
         pytest.skip(f"{shell} is not installed")
@@ -79,9 +81,12 @@ def test_long_script_and_unusual_arguments_arrive_unchanged(api, node, stock_pro
     assert result.output == "".join(f"{argument}|" for argument in arguments).encode() + data
 
 
-def test_silent_script_gets_pings(api, node, monkeypatch):
+def test_stream_is_pinged_while_a_script_produces_no_output(
+    api: PodApi, node: PodNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(stream, "PING_SECONDS", 0.01)
-    started, pinged = api.volume / "started", api.volume / "pinged"
+    started = api.volume / "started"
+    pinged = api.volume / "pinged"
     api.on_ping = lambda: started.exists() and pinged.touch()
     script = ': > "$1"; until [ -e "$2" ]; do pause 0.01; done; echo finished'
 
@@ -90,14 +95,14 @@ def test_silent_script_gets_pings(api, node, monkeypatch):
     assert result.output == b"finished\n"
 
 
-@pytest.mark.parametrize("inspection", ["inspect", "examine", "free_disk_bytes"])
-def test_inspection_mounts_the_pvc_read_only(api, node, inspection):
-    getattr(node, inspection)(deadline=DEADLINE)
+@pytest.mark.parametrize("inspection", [PodNode.inspect, PodNode.examine, PodNode.free_disk_bytes])
+def test_inspection_mounts_the_pvc_read_only(api: PodApi, node: PodNode, inspection: Callable[..., object]) -> None:
+    inspection(node, deadline=DEADLINE)
 
     assert [is_read_only(pod) for pod in api.created] == [True]
 
 
-def test_inspection_stays_read_only_after_a_recovery_step_that_does_not_write(api, node):
+def test_inspection_stays_read_only_after_a_recovery_step_that_does_not_write(api: PodApi, node: PodNode) -> None:
     node.fence_writers(recovery_id="r1", deadline=DEADLINE)
     node.restore_launch_settings(recovery_id="r1", deadline=DEADLINE)
 
@@ -106,7 +111,7 @@ def test_inspection_stays_read_only_after_a_recovery_step_that_does_not_write(ap
     assert [is_read_only(pod) for pod in api.created] == [True]
 
 
-def test_inspection_adopts_the_level_of_the_volume(api, node, selinux):
+def test_inspection_adopts_the_level_of_the_volume(api: PodApi, node: PodNode, selinux: Callable[[str], None]) -> None:
     selinux(ETCD_VOLUME)
 
     node.inspect(deadline=DEADLINE)
@@ -115,7 +120,7 @@ def test_inspection_adopts_the_level_of_the_volume(api, node, selinux):
     assert len(api.utility_pods) == 1
 
 
-def test_etcd_that_exits_while_the_utility_pod_starts_is_not_reported_as_running(api, node):
+def test_etcd_that_exits_while_the_utility_pod_starts_is_not_reported_as_running(api: PodApi, node: PodNode) -> None:
     def crash_and_admit(_: Any) -> bool:
         api.documents.make_pod("etcd-1", terminated={"reason": "Error"})
         return True
@@ -125,7 +130,7 @@ def test_etcd_that_exits_while_the_utility_pod_starts_is_not_reported_as_running
     assert node.inspect(deadline=DEADLINE).is_running is False
 
 
-def test_data_is_unknown_if_reading_is_denied(api, node):
+def test_data_is_unknown_if_reading_is_denied(api: PodApi, node: PodNode) -> None:
     api.install("stat", "echo 'stat: cannot statx: Permission denied' >&2; exit 1")
 
     report = node.inspect(deadline=DEADLINE)
@@ -135,7 +140,7 @@ def test_data_is_unknown_if_reading_is_denied(api, node):
 
 
 @pytest.mark.parametrize("status", [400, 403, 414, 502])
-def test_data_is_unknown_and_not_damaged_if_exec_is_rejected(api, node, status):
+def test_data_is_unknown_and_not_damaged_if_exec_is_rejected(api: PodApi, node: PodNode, status: int) -> None:
     api.exec_status = status
 
     report = node.inspect(deadline=DEADLINE)
@@ -144,7 +149,7 @@ def test_data_is_unknown_and_not_damaged_if_exec_is_rejected(api, node, status):
     assert str(status) in report.unknown_reason
 
 
-def test_data_is_unknown_and_not_damaged_if_standard_input_is_dropped(api, node):
+def test_data_is_unknown_and_not_damaged_if_standard_input_is_dropped(api: PodApi, node: PodNode) -> None:
     api.filter_input = lambda _: b""
 
     report = node.inspect(deadline=DEADLINE)
@@ -153,7 +158,9 @@ def test_data_is_unknown_and_not_damaged_if_standard_input_is_dropped(api, node)
     assert "standard input" in report.unknown_reason
 
 
-def test_writing_next_to_a_running_etcd_uses_the_level_of_the_volume(api, node, selinux):
+def test_writing_next_to_a_running_etcd_uses_the_level_of_the_volume(
+    api: PodApi, node: PodNode, selinux: Callable[[str], None]
+) -> None:
     selinux(ETCD_VOLUME)
 
     node.put_file(f"{api.volume}/file", b"content", mode=0o600, deadline=DEADLINE)
@@ -162,7 +169,9 @@ def test_writing_next_to_a_running_etcd_uses_the_level_of_the_volume(api, node, 
 
 
 @pytest.mark.parametrize("volume_context", ["?", ETCD_VOLUME], ids=["level is unreadable", "level is not admitted"])
-def test_nothing_is_written_next_to_a_running_etcd_without_its_level(api, node, selinux, volume_context):
+def test_nothing_is_written_next_to_a_running_etcd_without_its_level(
+    api: PodApi, node: PodNode, selinux: Callable[[str], None], volume_context: str
+) -> None:
     selinux(volume_context)
     api.admits = lambda pod: level_of(pod) != ETCD_LEVEL
 
@@ -172,7 +181,9 @@ def test_nothing_is_written_next_to_a_running_etcd_without_its_level(api, node, 
     assert all(is_read_only(pod) for pod in api.created)
 
 
-def test_writing_pod_shares_its_level_with_the_fetch_job_and_with_a_resumed_recovery(api, node):
+def test_writing_pod_shares_its_level_with_the_fetch_job_and_with_a_resumed_recovery(
+    api: PodApi, node: PodNode
+) -> None:
     stop_member(api)
 
     node.set_data_aside(recovery_id="r1", deadline=DEADLINE)
@@ -186,7 +197,7 @@ def test_writing_pod_shares_its_level_with_the_fetch_job_and_with_a_resumed_reco
     assert level_of(first) == level_of(job_template) == level_of(resumed)
 
 
-def test_configured_level_is_kept(api, node):
+def test_configured_level_is_kept(api: PodApi, node: PodNode) -> None:
     api.documents.template["spec"]["securityContext"] = {"seLinuxOptions": {"level": ETCD_LEVEL}}
     stop_member(api)
 
@@ -195,7 +206,7 @@ def test_configured_level_is_kept(api, node):
     assert [level_of(pod) for pod in api.created] == [ETCD_LEVEL]
 
 
-def test_stopped_member_is_recovered_if_admission_allows_no_level(api, node):
+def test_stopped_member_is_recovered_if_admission_allows_no_level(api: PodApi, node: PodNode) -> None:
     api.admits = lambda pod: level_of(pod) is None
     stop_member(api)
 
@@ -215,12 +226,12 @@ def test_stopped_member_is_recovered_if_admission_allows_no_level(api, node):
         ("", ""),
     ],
 )
-def test_only_a_private_volume_on_an_selinux_node_requires_a_level(output, required):
+def test_only_a_private_volume_on_an_selinux_node_requires_a_level(output: str, required: str) -> None:
     assert SelinuxLevels.parse(output.encode()).required == required
 
 
 @pytest.mark.parametrize("has_pvc", [True, False])
-def test_preflight_fails_if_streamed_data_is_truncated(api, node, has_pvc):
+def test_preflight_fails_if_streamed_data_is_truncated(api: PodApi, node: PodNode, has_pvc: bool) -> None:
     api.filter_input = lambda data: data[:30_000]
     if not has_pvc:
         api.documents.lose_claim("etcd-1")
@@ -229,7 +240,7 @@ def test_preflight_fails_if_streamed_data_is_truncated(api, node, has_pvc):
         node.free_disk_bytes(deadline=DEADLINE)
 
 
-def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volumes(api, node):
+def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volumes(api: PodApi, node: PodNode) -> None:
     api.documents.lose_claim("etcd-1")
 
     free_bytes = node.free_disk_bytes(deadline=DEADLINE)
@@ -240,7 +251,7 @@ def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volume
 
 
 @pytest.mark.parametrize("has_pvc", [True, False])
-def test_preflight_fails_if_the_members_need_a_port_forward_that_is_denied(api, has_pvc):
+def test_preflight_fails_if_the_members_need_a_port_forward_that_is_denied(api: PodApi, has_pvc: bool) -> None:
     if not has_pvc:
         api.documents.lose_claim("etcd-1")
     with closing(
@@ -254,13 +265,13 @@ def test_preflight_fails_if_the_members_need_a_port_forward_that_is_denied(api, 
             pods.nodes[1].free_disk_bytes(deadline=DEADLINE)
 
 
-def test_preflight_needs_no_port_forward_if_the_members_are_reached_directly(api, node):
+def test_preflight_needs_no_port_forward_if_the_members_are_reached_directly(api: PodApi, node: PodNode) -> None:
     api.forbidden_kinds.add("portforward")
 
     assert node.free_disk_bytes(deadline=DEADLINE) > 0
 
 
-def test_inspection_reports_the_liveness_probe_of_the_running_pod(api, node):
+def test_inspection_reports_the_liveness_probe_of_the_running_pod(api: PodApi, node: PodNode) -> None:
     probe = {"httpGet": {"path": "/livez", "port": 8080}, "failureThreshold": 5}
     api.documents.pods["etcd-1"]["spec"]["containers"][0]["livenessProbe"] = probe
 

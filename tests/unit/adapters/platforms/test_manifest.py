@@ -1,4 +1,4 @@
-"""kubeadm's manifest of etcd, and others, understood; the copy that joins."""
+"""Parsing etcd's static pod manifest, and changing it so that the member joins an existing cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from etcd_dr.adapters.platforms.manifest import (
     read_manifest,
 )
 
-# As kubeadm 1.31 writes it, less what plays no part here.
+# The relevant parts of the manifest that kubeadm 1.31 writes.
 KUBEADM = """\
 apiVersion: v1
 kind: Pod
@@ -47,33 +47,39 @@ spec:
 """
 
 
-def changed(**container: Any) -> bytes:
+def manifest_with(**container: Any) -> bytes:
     pod = yaml.safe_load(KUBEADM)
     pod["spec"]["containers"][0] |= container
     return yaml.safe_dump(pod).encode()
 
 
-def test_launch_is_the_hosts() -> None:
-    """The data directory is where it lies on the node, whatever the container calls it."""
+def test_reads_launch_settings_with_the_host_path_of_the_data_directory() -> None:
     manifest = read_manifest(KUBEADM.encode())
 
-    assert (manifest.launch.data_dir, manifest.signature) == ("/mnt/disk/etcd", "data-dir=/var/lib/etcd")
-    assert (manifest.launch.member_name, manifest.launch.peer_urls) == ("cp1", ("https://10.0.0.4:2380",))
-    assert (manifest.program, manifest.container, manifest.version) == ("etcd", "etcd", "3.5.15")
+    assert manifest.launch.data_dir == "/mnt/disk/etcd"
+    assert manifest.signature == "data-dir=/var/lib/etcd"
+    assert manifest.launch.member_name == "cp1"
+    assert manifest.launch.peer_urls == ("https://10.0.0.4:2380",)
+    assert manifest.program == "etcd"
+    assert manifest.container == "etcd"
+    assert manifest.version == "3.5.15"
 
 
-def test_directory_below_a_mount_and_a_wal_apart() -> None:
-    """The longest mount counts."""
+def test_resolves_a_nested_data_directory_and_a_separate_wal_directory() -> None:
+    """The longest matching mount path applies."""
     mounts = [{"name": "etcd-data", "mountPath": "/var/lib"}, {"name": "etcd-certs", "mountPath": "/wal"}]
-    text = changed(command=["etcd", "--data-dir=/var/lib/etcd/data"], args=["--wal-dir", "/wal"], volumeMounts=mounts)
+    text = manifest_with(
+        command=["etcd", "--data-dir=/var/lib/etcd/data"], args=["--wal-dir", "/wal"], volumeMounts=mounts
+    )
 
     launch = read_manifest(text).launch
 
-    assert (launch.data_dir, launch.wal_dir) == ("/mnt/disk/etcd/etcd/data", "/etc/kubernetes/pki/etcd")
+    assert launch.data_dir == "/mnt/disk/etcd/etcd/data"
+    assert launch.wal_dir == "/etc/kubernetes/pki/etcd"
 
 
-def test_copy_joins_and_keeps_everything_else() -> None:
-    """The flags that are added come last, where they count."""
+def test_join_manifest_only_appends_the_join_flags() -> None:
+    """The last occurrence of a flag takes effect."""
     copy = yaml.safe_load(
         manifest_for_join(KUBEADM.encode(), {"cp1": ["https://10.0.0.4:2380"], "cp2": ["https://b:2380"]})
     )
@@ -88,14 +94,14 @@ def test_copy_joins_and_keeps_everything_else() -> None:
     assert copy == original
 
 
-def test_variables_are_changed_where_they_stand() -> None:
-    """A flag beside them would keep etcd from starting."""
-    text = changed(env=[{"name": "ETCD_INITIAL_CLUSTER_STATE", "value": "new"}])
+def test_join_manifest_updates_environment_variables_in_place() -> None:
+    """etcd does not start if both a flag and a variable specify the same setting."""
+    text = manifest_with(env=[{"name": "ETCD_INITIAL_CLUSTER_STATE", "value": "new"}])
 
     container = yaml.safe_load(manifest_for_join(text, {"cp1": ["https://a:2380"]}))["spec"]["containers"][0]
 
     assert container["env"] == [{"name": "ETCD_INITIAL_CLUSTER_STATE", "value": "existing"}]
-    assert not any("initial-cluster-state" in word for word in container["command"])
+    assert not any("initial-cluster-state" in argument for argument in container["command"])
 
 
 @pytest.mark.parametrize(
@@ -108,35 +114,35 @@ def test_variables_are_changed_where_they_stand() -> None:
         b"kind: Service",
         b"kind: Pod\nspec: {containers: []}",
         b"kind: Pod\nspec: {containers: [{name: other, command: [sleep]}]}",
-        changed(command=["/bin/sh", "-c", "exec etcd"]),
-        changed(command=[]),
-        changed(volumeMounts=[]),
-        changed(volumeMounts=[{"name": "unknown", "mountPath": "/var/lib/etcd"}]),
+        manifest_with(command=["/bin/sh", "-c", "exec etcd"]),
+        manifest_with(command=[]),
+        manifest_with(volumeMounts=[]),
+        manifest_with(volumeMounts=[{"name": "unknown", "mountPath": "/var/lib/etcd"}]),
     ],
 )
-def test_manifest_that_is_not_understood_is_refused(text: bytes) -> None:
-    """With the reason; nothing is guessed."""
+def test_rejects_an_invalid_or_unsupported_manifest(text: bytes) -> None:
     with pytest.raises(ManifestUnreadable):
         read_manifest(text)
 
 
-def test_settings_come_from_the_config_file_as_rke2_has_them() -> None:
-    """Its name and the data directory are the container's; without the file nothing is guessed."""
-    text = changed(command=["etcd", "--config-file=/var/lib/etcd/config"])
+def test_reads_settings_from_a_config_file_as_on_rke2() -> None:
+    """The file path and the data directory are container paths. A missing file is an error."""
+    text = manifest_with(command=["etcd", "--config-file=/var/lib/etcd/config"])
     config = b"name: cp1\ndata-dir: /var/lib/etcd/data\ninitial-advertise-peer-urls: https://10.0.0.4:2380\n"
 
     launch = read_manifest(text, read_config={"/mnt/disk/etcd/config": b"text\n" + config}.__getitem__).launch
 
-    assert (launch.member_name, launch.data_dir) == ("cp1", "/mnt/disk/etcd/data")
-    with pytest.raises(ManifestUnreadable, match="/mnt/disk/etcd/config, which does not exist") as refused:
+    assert launch.member_name == "cp1"
+    assert launch.data_dir == "/mnt/disk/etcd/data"
+    with pytest.raises(ManifestUnreadable, match="/mnt/disk/etcd/config, which does not exist") as raised:
         read_manifest(text, read_config=lambda _: b"missing\n")
-    assert refused.value.config_fault is not None
+    assert raised.value.config_fault is not None
 
 
-def test_forced_new_cluster_is_found_with_its_line_and_probes_with_their_patience() -> None:
-    """kubeadm's probe gives etcd eighty seconds."""
-    text = changed(args=["--force-new-cluster"], livenessProbe={"failureThreshold": 8, "periodSeconds": 10})
-    line = next(n for n, said in enumerate(text.decode().splitlines(), start=1) if "force-new-cluster" in said)
+def test_reports_the_line_of_force_new_cluster_and_the_liveness_timeout() -> None:
+    """kubeadm's liveness probe tolerates 80 seconds of failures."""
+    text = manifest_with(args=["--force-new-cluster"], livenessProbe={"failureThreshold": 8, "periodSeconds": 10})
+    line = next(n for n, content in enumerate(text.decode().splitlines(), start=1) if "force-new-cluster" in content)
 
     launch = read_manifest(text, path="/etc/kubernetes/manifests/etcd.yaml").launch
 
@@ -144,8 +150,7 @@ def test_forced_new_cluster_is_found_with_its_line_and_probes_with_their_patienc
     assert launch.liveness_seconds == 80
 
 
-def test_program_of_a_writer() -> None:
-    """What runs as kube-apiserver on the node."""
+def test_reads_the_container_and_program_names_of_kube_apiserver() -> None:
     text = b"kind: Pod\nspec: {containers: [{name: kube-apiserver, command: [/usr/local/bin/kube-apiserver, --v=2]}]}"
 
     assert container_and_program(text) == ("kube-apiserver", "kube-apiserver")

@@ -1,4 +1,4 @@
-"""What keepers and joining members are made of, for layouts that tests/real/test_pods.py does not have."""
+"""Specs of utility pods and joining members, for layouts that tests/real/test_pods.py does not cover."""
 
 from __future__ import annotations
 
@@ -14,15 +14,17 @@ from fakes.statefulset import SetDocuments
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
-def keeper(made: SetDocuments, *, writes: bool = False) -> Any:
-    return build_utility_pod(StatefulSet(made.document), made.report(), "etcd-1", image="sh", writes=writes)["spec"]
+def utility_pod_spec(documents: SetDocuments, *, writes: bool = False) -> Any:
+    return build_utility_pod(StatefulSet(documents.document), documents.report(), "etcd-1", image="sh", writes=writes)[
+        "spec"
+    ]
 
 
-def test_keeper_of_a_look_reads_only_and_runs_on_the_node_of_its_member() -> None:
-    made = SetDocuments()
-    made.container["volumeMounts"][0]["subPathExpr"] = "$(POD)"
+def test_inspection_pod_is_read_only_and_runs_on_the_node_of_its_member() -> None:
+    documents = SetDocuments()
+    documents.container["volumeMounts"][0]["subPathExpr"] = "$(POD)"
 
-    spec = keeper(made)
+    spec = utility_pod_spec(documents)
 
     assert spec["containers"][0]["volumeMounts"] == [
         {"name": "data", "mountPath": "/data", "subPath": "etcd-1", "readOnly": True}
@@ -30,34 +32,41 @@ def test_keeper_of_a_look_reads_only_and_runs_on_the_node_of_its_member() -> Non
     assert spec["affinity"]["nodeAffinity"][REQUIRED]["nodeSelectorTerms"][0]["matchFields"][0]["values"] == ["node-1"]
 
 
-def test_keepers_on_new_claims_keep_apart_as_their_members_must() -> None:
-    """Else three volumes could be made on one node, where only one member may run."""
-    made, apart = SetDocuments(), {"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "etcd"}}}
-    made.template["spec"]["affinity"] = {"podAntiAffinity": {REQUIRED: [apart]}}
-    made.hold()
-    made.make_pod("etcd-1")
+def test_utility_pods_for_new_pvcs_inherit_the_anti_affinity_of_the_members() -> None:
+    """Otherwise, all three volumes could be provisioned on a node that can run only one member."""
+    documents = SetDocuments()
+    anti_affinity = {"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "etcd"}}}
+    documents.template["spec"]["affinity"] = {"podAntiAffinity": {REQUIRED: [anti_affinity]}}
+    documents.hold()
+    documents.make_pod("etcd-1")
 
-    terms = keeper(made, writes=True)["affinity"]["podAntiAffinity"][REQUIRED]
+    terms = utility_pod_spec(documents, writes=True)["affinity"]["podAntiAffinity"][REQUIRED]
 
-    assert terms == [apart, {"topologyKey": "zone", "labelSelector": {"matchLabels": {STATEFULSET_LABEL: "etcd"}}}]
+    assert terms == [
+        anti_affinity,
+        {"topologyKey": "zone", "labelSelector": {"matchLabels": {STATEFULSET_LABEL: "etcd"}}},
+    ]
 
 
-def test_member_of_bitnami_joins_by_variables_without_the_script_and_the_template_is_its_own_again() -> None:
-    """The script would remove the learner, and arguments would replace the image's command."""
-    made = SetDocuments()
-    del made.container["command"]
-    made.container["env"] = [{"name": "ETCD_ON_K8S", "value": "yes"}, {"name": "ETCD_INITIAL_CLUSTER", "value": "old"}]
-    found = StatefulSet(made.document)
-    own, joining = (
-        found.template,
-        EtcdSettings((), {"ETCD_INITIAL_CLUSTER": "old"}).join_settings({"a": ["http://a:2380"]}),
-    )
+def test_bitnami_member_joins_without_its_script_and_keeps_the_original_template() -> None:
+    """The script would remove the learner. Variables are used because arguments would replace the image's command."""
+    documents = SetDocuments()
+    del documents.container["command"]
+    documents.container["env"] = [
+        {"name": "ETCD_ON_K8S", "value": "yes"},
+        {"name": "ETCD_INITIAL_CLUSTER", "value": "old"},
+    ]
+    statefulset = StatefulSet(documents.document)
+    original_template = statefulset.template
+    join_settings = EtcdSettings((), {"ETCD_INITIAL_CLUSTER": "old"}).join_settings({"a": ["http://a:2380"]})
 
-    patch = _template_patch(found, is_held=True, overrides=_container_overrides(found, joining))
-    made.template["metadata"] |= patch["metadata"]
-    made.template["spec"] |= patch["spec"]
+    patch = _template_patch(statefulset, is_held=True, overrides=_container_overrides(statefulset, join_settings))
+    documents.template["metadata"] |= patch["metadata"]
+    documents.template["spec"] |= patch["spec"]
 
     [etcd] = patch["spec"]["containers"]
-    assert (etcd["command"], "args" in etcd) == (["etcd"], False)
+    assert etcd["command"] == ["etcd"]
+    assert "args" not in etcd
     assert [entry["value"] for entry in etcd["env"]] == ["yes", "a=http://a:2380", "existing"]
-    assert (found.is_scheduling_blocked, found.template) == (True, own)
+    assert statefulset.is_scheduling_blocked is True
+    assert statefulset.template == original_template

@@ -1,4 +1,4 @@
-"""What systemd says of a unit, understood, and the drop-in that starts it differently."""
+"""Parsing systemd units, and writing the drop-in that makes etcd join a cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from etcd_dr.adapters.platforms.systemd import (
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault
 from real.peers.node_of_files import NodeOfFiles
 
-# As `systemctl show` of systemd 252 prints it for Debian's etcd.
+# Output of `systemctl show` in systemd 252 for Debian's etcd.
 DEBIAN = """\
 LoadState=loaded
 ActiveState=active
@@ -35,7 +35,7 @@ EnvironmentFiles=/etc/etcd extra.env (ignore_errors=no)
 
 
 def test_settings_come_from_command_environment_and_files() -> None:
-    """Variables are put in, files win over Environment=, later files over earlier ones."""
+    """Variables are expanded. Files override Environment=, and later files override earlier files."""
     unit = SystemdUnit.parse(DEBIAN)
 
     program, settings = unit.settings(
@@ -47,24 +47,35 @@ def test_settings_come_from_command_environment_and_files() -> None:
     assert settings.get("name") == "cp1"
     assert settings.get("snapshot-count") == "1000"
     assert settings.get("data-dir") == "/var/lib/etcd/default"
-    assert (unit.main_pid, unit.owner, unit.exists) == (612, "etcd:", True)
+    assert unit.main_pid == 612
+    assert unit.owner == "etcd:"
+    assert unit.exists is True
 
 
-def unit_of(command: str) -> SystemdUnit:
-    starts = f"ExecStart={{ path={command.split(maxsplit=1)[0]} ; argv[]={command} ; ignore_errors=no ; }}"
-    return SystemdUnit.parse(f"LoadState=loaded\n{starts}\nEnvironmentFiles=/etc/default/k3s (ignore_errors=yes)\n")
+def unit_with_command(command: str) -> SystemdUnit:
+    exec_start = f"ExecStart={{ path={command.split(maxsplit=1)[0]} ; argv[]={command} ; ignore_errors=no ; }}"
+    return SystemdUnit.parse(f"LoadState=loaded\n{exec_start}\nEnvironmentFiles=/etc/default/k3s (ignore_errors=yes)\n")
 
 
-def test_unit_that_starts_a_shell_cannot_be_made_to_join_and_one_that_is_not_there_is_shown_all_the_same() -> None:
-    """Flags that are added would be the shell's."""
-    assert "/bin/sh" in unit_of("/bin/sh -c etcd").settings([""])[1].problem
+def test_unit_that_starts_a_shell_is_reported_as_a_problem() -> None:
+    """Additional flags would be passed to the shell instead of etcd."""
+    _, settings = unit_with_command("/bin/sh -c etcd").settings([""])
+
+    assert "/bin/sh" in settings.problem
+
+
+def test_parses_a_unit_that_does_not_exist() -> None:
     assert not SystemdUnit.parse("LoadState=not-found\nMainPID=0\n").exists
     assert not SystemdUnit.parse("").exists
 
 
-def test_unit_of_k3s_leads_to_its_etcd_whose_settings_lie_in_its_data_directory() -> None:
-    """k3s leaves `force-new-cluster` there after a reset, until it is started. Without them the directory is known."""
-    unit, data = unit_of("/usr/local/bin/k3s server --node-ip 10.0.0.1"), "/data/k3s/server/db/etcd"
+def test_reads_the_etcd_settings_of_k3s_from_its_data_directory() -> None:
+    """After a reset, k3s leaves `force-new-cluster` in the file until its next start.
+
+    The data directory is known even if the file is missing.
+    """
+    unit = unit_with_command("/usr/local/bin/k3s server --node-ip 10.0.0.1")
+    data = "/data/k3s/server/db/etcd"
     files = {"/etc/rancher/k3s/config.yaml": "data-dir: /data/k3s\n"}
     config = {f"{data}/config": f"text\nname: cp1-0a1b\ndata-dir: {data}\nforce-new-cluster: true\n".encode()}
 
@@ -74,31 +85,32 @@ def test_unit_of_k3s_leads_to_its_etcd_whose_settings_lie_in_its_data_directory(
     _, wiped, _ = read_settings(unit, lambda names: dict.fromkeys(names, ""), read_config=lambda _: b"missing\n")
 
     launch = resolve_launch(unit, settings, {})
-    assert (program, launch.member_name, launch.data_dir, launch.forces_new_cluster) == ("", "cp1-0a1b", data, "")
+    assert program == ""
+    assert launch.member_name == "cp1-0a1b"
+    assert launch.data_dir == data
+    assert launch.forces_new_cluster == ""
     assert "k3s server --node-ip 10.0.0.1 --cluster-reset" in launch.server.restore_command("/root/etcd.db")
     assert resolve_launch(unit, wiped, {}).data_dir == "/var/lib/rancher/k3s/server/db/etcd"
 
 
-def test_environment_file_as_systemd_reads_it() -> None:
-    """Comments, quotes, continued lines."""
+def test_environment_file_supports_comments_quotes_and_continuation_lines() -> None:
     text = "# comment\n; comment\nA=1\nB=\"two words\"\nC='x'\nD=con\\\ntinued\nnonsense\n"
 
     assert parse_environment_file(text) == {"A": "1", "B": "two words", "C": "x", "D": "continued"}
 
 
-def test_last_command_as_written_counts() -> None:
-    """What drop-ins forgot is forgotten, and what this tool wrote before does not count."""
-    cat = (
+def test_uses_the_last_exec_start_that_etcd_dr_did_not_write() -> None:
+    systemctl_cat = (
         "# /lib/systemd/system/etcd.service\n[Unit]\nExecStart=/not/this\n[Service]\nExecStart=/usr/bin/etcd \\\n  --name=%H\n"
         "# /etc/systemd/system/etcd.service.d/local.conf\n[Service]\nExecStart=\nExecStart=/opt/etcd --name=%H\n"
         "# /etc/systemd/system/etcd.service.d/zy-etcd-dr-join-r1.conf\n[Service]\nExecStart=\nExecStart=/opt/etcd joined\n"
     )
 
-    assert raw_exec_start(cat, exclude="zy-etcd-dr-join-") == "/opt/etcd --name=%H"
+    assert raw_exec_start(systemctl_cat, exclude="zy-etcd-dr-join-") == "/opt/etcd --name=%H"
 
 
-def test_drop_in_quotes_what_systemd_would_expand_and_without_flags_leaves_the_command() -> None:
-    """Percent and dollar mean something in a unit file."""
+def test_drop_in_escapes_flags_and_overrides_exec_start_only_if_needed() -> None:
+    """systemd expands `%` and `$` in unit files."""
     text = format_join_drop_in(
         "/usr/bin/etcd", ["--initial-cluster=a=https://[fe80::1%eth0]:2380"], environment_file="/x"
     )
@@ -109,20 +121,20 @@ def test_drop_in_quotes_what_systemd_would_expand_and_without_flags_leaves_the_c
     assert "ExecStart" not in format_join_drop_in("/usr/bin/etcd", [], environment_file="/x")
 
 
-@pytest.mark.parametrize("silent", ["etcd.service", "kube-apiserver.service"])
+@pytest.mark.parametrize("failing_unit", ["etcd.service", "kube-apiserver.service"])
 @pytest.mark.parametrize(
-    ("said", "kind"), [("Failed to connect to bus: Host is down", NodeFault), ("Access denied", NodeDenied)]
+    ("message", "error_type"), [("Failed to connect to bus: Host is down", NodeFault), ("Access denied", NodeDenied)]
 )
-def test_recovery_ends_where_systemd_does_not_tell(
-    tmp_path: Path, silent: str, said: str, kind: type[NodeError]
+def test_inspection_fails_with_the_last_error_line_of_systemctl(
+    tmp_path: Path, failing_unit: str, message: str, error_type: type[NodeError]
 ) -> None:
-    """Of etcd, or of a writer, which may run: with what systemd said last, and what to do next."""
+    """A recovery must not continue if etcd or one of its clients may still be running."""
     node = NodeOfFiles(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
     node.answers(
         "systemctl",
-        f"case $* in *{silent}) echo 'No systemd.' >&2; echo '{said}' >&2; exit 1 ;; esac\necho LoadState=loaded",
+        f"case $* in *{failing_unit}) echo 'No systemd.' >&2; echo '{message}' >&2; exit 1 ;; esac\necho LoadState=loaded",
     )
-    with pytest.raises(kind, match=said) as failure:
+    with pytest.raises(error_type, match=message) as raised:
         node.unit_node().inspect(deadline=20)
 
-    assert failure.value.next_step
+    assert raised.value.next_step
