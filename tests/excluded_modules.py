@@ -1,6 +1,7 @@
-"""Refuses the program what the image and the archive leave out of its libraries (deploy/image/left-out.txt).
+"""Prevents etcd-dr from importing modules that the image and the archive omit (deploy/image/left-out.txt).
 
-So every test that runs a command in its own process says whether a part is needed after all. Tests may load what they like.
+Every test that runs etcd-dr in the pytest process therefore fails if an omitted module is required. The tests
+themselves can import any module.
 """
 
 from __future__ import annotations
@@ -13,32 +14,32 @@ from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
 
-LIST = Path(__file__).resolve().parents[1] / "deploy" / "image" / "left-out.txt"
+EXCLUSIONS_FILE = Path(__file__).resolve().parents[1] / "deploy" / "image" / "left-out.txt"
 
 
-def parts() -> list[str]:
-    """Return the patterns of the list: paths below site-packages."""
-    return [line for line in LIST.read_text("utf-8").splitlines() if line and not line.startswith("#")]
+def excluded_patterns() -> list[str]:
+    """Return the glob patterns, which are relative to site-packages."""
+    return [line for line in EXCLUSIONS_FILE.read_text("utf-8").splitlines() if line and not line.startswith("#")]
 
 
-class LeftOut(MetaPathFinder):
-    """Stands before the other finders, and finds nothing itself."""
+class ExcludedModuleBlocker(MetaPathFinder):
+    """Rejects excluded modules and leaves all other imports to the next finders."""
 
     def __init__(self) -> None:
-        self._patterns = [pattern for part in parts() for pattern in (part, f"{part}/*")]
+        self._patterns = [pattern for excluded in excluded_patterns() for pattern in (excluded, f"{excluded}/*")]
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        place = fullname.replace(".", "/")
-        if any(fnmatchcase(place, pattern) for pattern in self._patterns) and _is_for_the_program():
+        module_path = fullname.replace(".", "/")
+        if any(fnmatchcase(module_path, pattern) for pattern in self._patterns) and _is_called_from_etcd_dr():
             raise ModuleNotFoundError(
-                f"{fullname} is needed, and {LIST.name} leaves it out of the image", name=fullname
+                f"{fullname} is required, but {EXCLUSIONS_FILE.name} excludes it from the image", name=fullname
             )
         return None
 
 
-def _is_for_the_program() -> bool:
+def _is_called_from_etcd_dr() -> bool:
     frame = sys._getframe()
     while frame.f_back is not None:
         frame = frame.f_back
@@ -48,4 +49,4 @@ def _is_for_the_program() -> bool:
 
 
 def pytest_configure() -> None:
-    sys.meta_path.insert(0, LeftOut())
+    sys.meta_path.insert(0, ExcludedModuleBlocker())

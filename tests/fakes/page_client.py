@@ -1,4 +1,4 @@
-"""A page on loopback and a client that shows what a browser would be told, over real HTTP."""
+"""Serves the status page on loopback and provides an HTTP client for it."""
 
 from __future__ import annotations
 
@@ -30,47 +30,50 @@ class Answered:
 
     @property
     def cookie(self) -> str:
-        """As a browser would send it back."""
+        """The cookie as a browser sends it in later requests."""
         return self.headers["set-cookie"].partition(";")[0]
 
 
 def ask(port: int, path: str, *, method: str = "GET", body: str | None = None, **headers: str) -> Answered:
+    """Send a request to a loopback port. Underscores in header names become hyphens."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     try:
-        named = {name.replace("_", "-"): value for name, value in headers.items()}
-        connection.request(method, path, body=body, headers=named)
-        answer = connection.getresponse()
-        told = {name.lower(): value for name, value in answer.getheaders()}
-        return Answered(answer.status, told, answer.read().decode())
+        request_headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        connection.request(method, path, body=body, headers=request_headers)
+        response = connection.getresponse()
+        response_headers = {name.lower(): value for name, value in response.getheaders()}
+        return Answered(response.status, response_headers, response.read().decode())
     finally:
         connection.close()
 
 
 class PageClient:
-    """Asks one page. `headers` of a call replace nothing but add."""
+    """An HTTP client for one status page, with access to the page's clock, status board and events."""
 
     def __init__(self, page: StatusPage, clock: FakeClock, board: StatusBoard, events: RecordingEvents) -> None:
-        self.clock, self.board, self.events = clock, board, events
+        self.clock = clock
+        self.board = board
+        self.events = events
         self.port = int(page.url.split(":")[2].partition("/")[0])
-        self.ask = partial(ask, self.port)
+        self.request = partial(ask, self.port)
 
     def sign_in(self, token: str, **headers: str) -> Answered:
         form = {"Content_Type": "application/x-www-form-urlencoded"}
-        return self.ask("/login", method="POST", body=urlencode({"token": token}), **form, **headers)
+        return self.request("/login", method="POST", body=urlencode({"token": token}), **form, **headers)
 
 
 @contextmanager
 def served(
-    board: StatusBoard | None = None, *, leadership: FakeLeadership | None = None, **page: Any
+    board: StatusBoard | None = None, *, leadership: FakeLeadership | None = None, **page_settings: Any
 ) -> Iterator[PageClient]:
-    """Serve a made-up site, or this board, with these settings of `page`."""
-    made_up, clock = made_up_board()
-    shown, events = board or made_up, RecordingEvents()
-    settings = PageSection(enabled=True, **{"listen": "127.0.0.1:0", **page})
-    leads = leadership or FakeLeadership()
-    site = StatusPage(settings, shown, leads, fake_context(clock=clock, events=events))
+    """Serve `board`, or the example board by default. `page_settings` are fields of `PageSection`."""
+    default_board, clock = made_up_board()
+    board = board or default_board
+    events = RecordingEvents()
+    settings = PageSection(enabled=True, **{"listen": "127.0.0.1:0", **page_settings})
+    site = StatusPage(settings, board, leadership or FakeLeadership(), fake_context(clock=clock, events=events))
     site.start()
     try:
-        yield PageClient(site, clock, shown, events)
+        yield PageClient(site, clock, board, events)
     finally:
         site.stop()

@@ -42,21 +42,20 @@ ROOT = Path(__file__).parents[2]
     ("file", "generate"),
     [
         pytest.param(commands_page.PAGE, commands_page.render_page, id="commands"),
-        pytest.param(json_output_page.PAGE, json_output_page.render_page, id="answers"),
+        pytest.param(json_output_page.PAGE, json_output_page.render_page, id="JSON output"),
         pytest.param(errors_page.PAGE, errors_page.render_page, id="exit statuses"),
         pytest.param(alerts_page.PAGE, alerts_page.render_page, id="alerts"),
-        pytest.param(chart_schema.SCHEMA, chart_schema.schema_text, id="the chart's schema"),
-        pytest.param(chart_checks.CHECKS, chart_checks.checks_text, id="the chart's checks"),
-        pytest.param(README, lambda: render_readme(README.read_text(encoding="utf-8")), id="the chart's values"),
+        pytest.param(chart_schema.SCHEMA, chart_schema.schema_text, id="chart schema"),
+        pytest.param(chart_checks.CHECKS, chart_checks.checks_text, id="chart checks"),
+        pytest.param(README, lambda: render_readme(README.read_text(encoding="utf-8")), id="chart values"),
     ],
 )
 def test_generated_file_is_current(file: Path, generate: Callable[[], str]) -> None:
-    """After a change: make pages, or make chart."""
+    """To regenerate the files, run `make pages` or `make chart`."""
     assert file.read_text(encoding="utf-8") == generate()
 
 
-def test_list_of_alerts_is_that_of_the_rules() -> None:
-    """Whoever comes with the name of an alert finds its page, and no page is an orphan."""
+def test_alerts_page_lists_every_alert_and_links_to_every_runbook() -> None:
     runbooks = {page.name for page in (ROOT / "docs" / "runbooks").glob("*.md")} - {"README.md"}
 
     assert alerts_page.render_page().count("| `EtcdDR") == alerts_page.RULES.read_text(encoding="utf-8").count(
@@ -65,61 +64,68 @@ def test_list_of_alerts_is_that_of_the_rules() -> None:
     assert runbooks == {Path(link).name for link in links(alerts_page.PAGE) if "runbooks" in link}
 
 
-def test_every_meaning_is_of_a_key_that_is_promised() -> None:
-    """A row about a key that no answer has would send its reader searching."""
-    answers = examples(with_objects=True)
+def test_every_described_json_key_exists() -> None:
+    documents = examples(with_objects=True)
 
-    for name, meanings in KEY_DESCRIPTIONS.items():
-        assert [key for key in meanings if not has_key(answers[name], key.split("."))] == [], name
+    for name, descriptions in KEY_DESCRIPTIONS.items():
+        assert [key for key in descriptions if not has_key(documents[name], key.split("."))] == [], name
 
 
-def test_every_evidence_is_of_a_code_that_exists() -> None:
+def test_evidence_is_documented_only_for_existing_finding_codes() -> None:
     assert json.loads(EVIDENCE.read_text(encoding="utf-8")).keys() <= finding_codes().keys()
 
 
-def has_key(answer: Any, path: list[str]) -> bool:
+def has_key(document: Any, path: list[str]) -> bool:
     if not path:
         return True
-    within = answer[0] if isinstance(answer, list) else answer
-    return path[0] in within and has_key(within[path[0]], path[1:])
+    mapping = document[0] if isinstance(document, list) else document
+    return path[0] in mapping and has_key(mapping[path[0]], path[1:])
 
 
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "charts" / "etcd-dr").glob("*.md")])
 RULES = ROOT / "charts" / "etcd-dr" / "files" / "alerts.yaml"
 PACKAGE = ROOT / "operator" / "etcd_dr"
 SOURCES = sorted(PACKAGE.rglob("*.py"))
-TELLERS = [*PAGES, RULES, *SOURCES]
+USER_FACING_FILES = [*PAGES, RULES, *SOURCES]
 
-CALL = re.compile(r"(?:(?P<sure>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE)
+COMMAND_MENTION = re.compile(
+    r"(?:(?P<code>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE
+)
 COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(PROGRAM.subcommands)})(?![\w:])")
-NO_COMMAND_LINES = {"etcd-dr request", "etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
+NOT_COMMAND_LINES = {"etcd-dr request", "etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
 """A client name, a command with a variable subcommand, and a pattern."""
-READ = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
+DOCS_COMMAND = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
 OPTION = re.compile(r"--[a-z][a-z-]*")
 METRIC = re.compile(r"\betcd_dr_[a-z_]+[a-z]\b")
 ALERT = re.compile(r"`(EtcdDR\w+)`")
 MODULE = re.compile(
-    rf"(?<![\w/.-])(?:{'|'.join(each.name for each in PACKAGE.iterdir() if each.is_dir())})/[a-z0-9_/]+\.py\b"
+    rf"(?<![\w/.-])(?:{'|'.join(path.name for path in PACKAGE.iterdir() if path.is_dir())})/[a-z0-9_/]+\.py\b"
 )
-KEY = re.compile(r"`([a-z_]+(?:\.[a-z_]+)+)(?:: [^`]*)?`")
+DOTTED_KEY = re.compile(r"`([a-z_]+(?:\.[a-z_]+)+)(?:: [^`]*)?`")
 
-BLOCK = re.compile(r"^```yaml\n(.*?)^```", re.DOTALL | re.MULTILINE)
-NO_KEYS = {"snapshot.failed", "etcd.yaml.original", "kubernetes.leaderelection"}  # an event, a file, somebody's package
-OF_RECORDS = ("json-output.md", "stored-records.md")
-NO_KEYS |= {"changes.covered", "drill.moment"}  # of answers in JSON
-NO_KEYS |= {"upkeep.json"}  # a record
-NO_KEYS |= {"etcd.conf.yml"}  # a file of Bitnami's chart
-NO_KEYS |= {"talos.dev", "talos.roles"}  # an API group and a chart value
-MADE_BY_THE_CLIENT = ("_created", "_bucket", "_sum", "_count")
+YAML_BLOCK = re.compile(r"^```yaml\n(.*?)^```", re.DOTALL | re.MULTILINE)
+JSON_REFERENCE_PAGES = ("json-output.md", "stored-records.md")
+NOT_CONFIG_KEYS = {
+    "snapshot.failed",  # an event
+    "etcd.yaml.original",  # a file
+    "kubernetes.leaderelection",  # a third-party package
+    "changes.covered",  # a key in the JSON output
+    "drill.moment",  # a key in the JSON output
+    "upkeep.json",  # a record
+    "etcd.conf.yml",  # a file of Bitnami's chart
+    "talos.dev",  # an API group
+    "talos.roles",  # a chart value
+}
+GENERATED_METRIC_SUFFIXES = ("_created", "_bucket", "_sum", "_count")
 
 
-def wrong_in(words: list[str], *, is_sure: bool) -> str:
-    """Return what does not exist in a call; empty: nothing, or it is prose."""
+def command_problem(words: list[str], *, is_code: bool) -> str:
+    """Describe an unknown command or option. Return an empty string if the words are valid or may be prose."""
     if not words or not words[0][:1].isalpha() or words[0].isupper():
         return ""
     entry = PROGRAM.subcommands.get(words[0])
     if entry is None:
-        return f"no command {words[0]}" if is_sure else ""
+        return f"no command {words[0]}" if is_code else ""
     subcommand = "".join(words[1:2])
     if isinstance(entry, Group) and (not entry.handler or subcommand in entry.subcommands):
         if not re.fullmatch(r"[a-z]+", subcommand):
@@ -132,28 +138,28 @@ def wrong_in(words: list[str], *, is_sure: bool) -> str:
     return f"{entry.name} has no {', '.join(sorted(unknown))}" if unknown else ""
 
 
-def texts_of(path: Path) -> Iterator[str]:
-    """Yield what a module may print, whole texts, with \\0 for each value in them."""
+def string_literals(path: Path) -> Iterator[str]:
+    """Yield the strings of a module, except docstrings. A NUL character replaces each f-string placeholder."""
     tree = ast.parse(path.read_text(encoding="utf-8"))
     parts = {part for node in ast.walk(tree) if isinstance(node, ast.JoinedStr) for part in node.values}
-    charters = {node.value for node in ast.walk(tree) if isinstance(node, ast.Expr)}
+    docstrings = {node.value for node in ast.walk(tree) if isinstance(node, ast.Expr)}
     for node in ast.walk(tree):
         if isinstance(node, ast.JoinedStr):
-            yield "".join(each.value if isinstance(each, ast.Constant) else "\0" for each in node.values)
-        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in parts | charters:
+            yield "".join(part.value if isinstance(part, ast.Constant) else "\0" for part in node.values)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in parts | docstrings:
             yield node.value
 
 
 @cache
-def refusal_of(command: str) -> str:
-    """Return what the parser of the program says against a command that can be pasted; empty: it takes it."""
+def usage_error(command: str) -> str:
+    """Return the parser's error for a command line, or an empty string if the command line is valid."""
     call = re.split(r" [>#|] |  |; | && |\n", command)[0]
-    refusals = [_parsed(shlex.split(call.replace("\0", value))[1:]) for value in ("1", " 1", "")]
-    return "" if "" in refusals else refusals[0]
+    errors = [_parse_error(shlex.split(call.replace("\0", value))[1:]) for value in ("1", " 1", "")]
+    return "" if "" in errors else errors[0]
 
 
-def _parsed(said: list[str]) -> str:
-    words = ["1" if re.fullmatch(r"[A-Z][A-Z-]*|…", word) else word for word in said]
+def _parse_error(arguments: list[str]) -> str:
+    words = ["1" if re.fullmatch(r"[A-Z][A-Z-]*|…", word) else word for word in arguments]
     if "--help" in words:
         return ""
     call = program.ProgramCall(Process({}, Stream(), Stream(), Stream(), ()), words)
@@ -166,29 +172,29 @@ def _parsed(said: list[str]) -> str:
     return ""
 
 
-def wrong_names(tellers: list[Path], wrong_of: Callable[[str], Iterable[str]]) -> list[str]:
-    """Return what is wrong in these files, each with the file that says it."""
-    return [f"{teller.relative_to(ROOT)}: {wrong}" for teller in tellers for wrong in wrong_of(teller.read_text())]
+def find_problems(files: list[Path], check: Callable[[str], Iterable[str]]) -> list[str]:
+    """Run `check` on the text of each file, and return the problems with their file paths."""
+    return [f"{file.relative_to(ROOT)}: {problem}" for file in files for problem in check(file.read_text())]
 
 
-def wrong_calls(text: str) -> Iterator[str]:
-    for call in CALL.finditer(text):
-        if wrong := wrong_in(call["words"].split(), is_sure=call["sure"] is not None):
-            yield wrong
+def command_problems(text: str) -> Iterator[str]:
+    for call in COMMAND_MENTION.finditer(text):
+        if problem := command_problem(call["words"].split(), is_code=call["code"] is not None):
+            yield problem
 
 
-def test_every_command_to_paste_is_taken_by_the_parser() -> None:
-    """With all that it asks for: who pastes it at 3 a.m. must not read that an option is missing."""
-    assert refusal_of("etcd-dr upgrade check") == "Missing option '--to'."
-    found = {
-        (path.name, text): refusal_of(text)
+def test_parser_accepts_every_suggested_command() -> None:
+    """A command that a user pastes during an outage must include all required options."""
+    assert usage_error("etcd-dr upgrade check") == "Missing option '--to'."
+    errors = {
+        (path.name, text): usage_error(text)
         for path in SOURCES
         if "etcd-dr " in path.read_text()
-        for text in texts_of(path)
-        if COMMAND_LINE.match(text) and text not in NO_COMMAND_LINES
+        for text in string_literals(path)
+        if COMMAND_LINE.match(text) and text not in NOT_COMMAND_LINES
     }
-    assert len(found) > 100
-    assert {place: refusal for place, refusal in found.items() if refusal} == {}
+    assert len(errors) > 100
+    assert {location: error for location, error in errors.items() if error} == {}
 
 
 def test_commands_are_not_embedded_in_sentences() -> None:
@@ -196,94 +202,97 @@ def test_commands_are_not_embedded_in_sentences() -> None:
     embedded = re.compile(rf"(?:[:(]|[a-z];) ?{COMMAND_LINE.pattern}")
     assert embedded.search("Check the cluster: etcd-dr health")
 
-    found = [
+    violations = [
         (path.name, text)
         for path in SOURCES
         if "etcd-dr " in path.read_text()
-        for text in texts_of(path)
+        for text in string_literals(path)
         if embedded.search(re.sub("`[^`]*`", "", text))
     ]
 
-    assert found == []
+    assert violations == []
 
 
-def test_every_command_that_is_named_exists_with_its_options() -> None:
-    """A next step that cannot be pasted is worse than none."""
-    assert list(wrong_calls("`etcd-dr heal`\netcd-dr watch --so")) == ["no command heal", "watch has no --so"]
-    assert wrong_names(TELLERS, wrong_calls) == []
+def test_every_mentioned_command_and_option_exists() -> None:
+    assert list(command_problems("`etcd-dr heal`\netcd-dr watch --so")) == ["no command heal", "watch has no --so"]
+    assert find_problems(USER_FACING_FILES, command_problems) == []
 
 
-def test_every_page_that_is_named_for_reading_exists() -> None:
+def test_every_page_in_a_docs_command_exists() -> None:
     manual = Manual.installed()
-    named = {name for teller in TELLERS for name in READ.findall(teller.read_text())}
+    mentioned = {name for file in USER_FACING_FILES for name in DOCS_COMMAND.findall(file.read_text())}
 
-    assert "set-up-node-access" in named
-    assert {name for name in named if not manual.page(name).text} == set()  # raises for what nobody could read
+    assert "set-up-node-access" in mentioned
+    assert {name for name in mentioned if not manual.page(name).text} == set()  # page() raises for an unknown name
 
 
-def test_every_module_that_is_named_exists() -> None:
+def test_every_mentioned_module_exists() -> None:
     def unknown(text: str) -> list[str]:
         return [name for name in MODULE.findall(text) if not (PACKAGE / name).exists() and not (ROOT / name).exists()]
 
-    assert wrong_names([*TELLERS, *(ROOT / "tests").rglob("*.py")], unknown) == []
+    assert find_problems([*USER_FACING_FILES, *(ROOT / "tests").rglob("*.py")], unknown) == []
 
 
-def test_every_metric_and_alert_that_is_named_exists() -> None:
-    """docs/reference/metrics.md is held to what a scrape exposes."""
+def test_every_mentioned_metric_and_alert_exists() -> None:
+    """Another test compares docs/reference/metrics.md with the exported metrics."""
     metrics = set(METRIC.findall((ROOT / "docs" / "reference" / "metrics.md").read_text()))
     alerts = set(re.findall(r"- alert: (\w+)", RULES.read_text()))
 
     def unknown(text: str) -> set[str]:
-        named = {name for name in METRIC.findall(text) if not name.endswith(MADE_BY_THE_CLIENT)}
-        return (named - metrics) | (set(ALERT.findall(text)) - alerts)
+        mentioned = {name for name in METRIC.findall(text) if not name.endswith(GENERATED_METRIC_SUFFIXES)}
+        return (mentioned - metrics) | (set(ALERT.findall(text)) - alerts)
 
     assert unknown("etcd_dr_no_such_metric, `EtcdDRNoSuchAlert`") == {"etcd_dr_no_such_metric", "EtcdDRNoSuchAlert"}
-    assert wrong_names(PAGES, unknown) == []
+    assert find_problems(PAGES, unknown) == []
 
 
-def keys_of(annotation: Any, name: str = "") -> Iterator[tuple[str, str]]:
+def config_keys(annotation: Any, name: str = "") -> Iterator[tuple[str, str]]:
     """Yield each key of the configuration with the name of its section."""
     for key, field in getattr(annotation, "model_fields", {}).items():
         yield name, key
-        yield from keys_of(field.annotation, key)
+        yield from config_keys(field.annotation, key)
     for part in getattr(annotation, "__args__", ()):
-        yield from keys_of(part, name)
+        yield from config_keys(part, name)
 
 
-KEYS = set(keys_of(Config))
+KEYS = set(config_keys(Config))
 SECTIONS = {section for section, _ in KEYS}
 CODES = {code for path in SOURCES for code in re.findall(r'"([a-z_]+(?:\.[a-z_]+)+)"', path.read_text())}
 
 
 def unknown_settings(text: str) -> Iterator[str]:
-    for key in KEY.findall(text):
+    for key in DOTTED_KEY.findall(text):
         outer, inner = key.split(".")[:2]
-        if outer in SECTIONS and (outer, inner) not in KEYS and key not in CODES | NO_KEYS:
+        if outer in SECTIONS and (outer, inner) not in KEYS and key not in CODES | NOT_CONFIG_KEYS:
             yield key
 
 
-def test_every_key_of_the_configuration_that_is_named_exists() -> None:
-    """`objectives.rpo` and the like; what does not begin with a section, or is a code of ours, is something else."""
+def test_every_mentioned_configuration_key_exists() -> None:
+    """A dotted name is treated as a key if it starts with a section name and is not an error, event or finding code."""
     assert list(unknown_settings("`objectives.rpo` and `objectives.no_such_key`")) == ["objectives.no_such_key"]
-    pages = [page for page in PAGES if "charts" not in page.parts and page.name not in OF_RECORDS]
-    assert wrong_names(pages, unknown_settings) == []
+    pages = [page for page in PAGES if "charts" not in page.parts and page.name not in JSON_REFERENCE_PAGES]
+    assert find_problems(pages, unknown_settings) == []
 
 
 def unknown_keys(text: str) -> Iterator[str]:
-    """Yield the unknown keys of a page's examples; one of something else, such as chart values, has none."""
-    for block in BLOCK.findall(text):
+    """Yield the unknown keys in a page's configuration examples. Skip other YAML, such as chart values."""
+    for block in YAML_BLOCK.findall(text):
         try:
-            said = yaml.safe_load(dedent(block))
-            fitting = [each for each in (Config, ClusterSection) if set(said) <= each.model_fields.keys()]
-            for model in fitting[:1]:
-                model.model_validate(said)
+            example = yaml.safe_load(dedent(block))
+            models = [
+                candidate for candidate in (Config, ClusterSection) if set(example) <= candidate.model_fields.keys()
+            ]
+            for model in models[:1]:
+                model.model_validate(example)
         except ValidationError as error:
-            yield from (place for place, told in describe_validation_errors(error) if told == "is not a known key")
+            yield from (
+                location for location, message in describe_validation_errors(error) if message == "is not a known key"
+            )
         except (yaml.YAMLError, TypeError):
             continue
 
 
-def test_every_example_of_the_configuration_has_known_keys() -> None:
-    """Unknown keys are refused, so an example with one does not start."""
+def test_configuration_examples_contain_only_known_keys() -> None:
+    """etcd-dr does not start if its configuration has an unknown key."""
     assert list(unknown_keys("```yaml\nobjectives: {no_such_key: 1h}\n```\n"))
-    assert wrong_names(PAGES, unknown_keys) == []
+    assert find_problems(PAGES, unknown_keys) == []

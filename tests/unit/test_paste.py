@@ -1,4 +1,4 @@
-"""Commands in hints get the options of the current run. Each row is a run, a command line and the expected result."""
+"""Commands in hints get the options of the current run, so that users can paste them."""
 
 from __future__ import annotations
 
@@ -14,78 +14,137 @@ from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import MORNING
 
-KEYS = {"recipient": ["age1x"], "identity": [Path("key")], "no_encryption": True}
-FULL = HintCompleter(
-    GlobalOptions(config=Path("/my file"), cluster="prod", user="root:secret", store="/b", **KEYS).specified()
+KEY_OPTIONS = {"recipient": ["age1x"], "identity": [Path("key")], "no_encryption": True}
+WITH_OPTIONS = HintCompleter(
+    GlobalOptions(config=Path("/my file"), cluster="prod", user="root:secret", store="/b", **KEY_OPTIONS).specified()
 )
-PLACE = "--config '/my file' --cluster prod --user root --store /b"
-TALOS = HintCompleter(GlobalOptions(talosconfig=Path("/t"), context="prod", nodes="a,b").specified())
-SLOW = HintCompleter(GlobalOptions(insecure_skip_tls_verify=True, dial_timeout="9s", command_timeout="1m").specified())
-TIMES, LIST, RESUME = "--dial-timeout 9s --command-timeout 1m", "etcd-dr snapshot list", "etcd-dr recover resume"
-OWN, TLS = (
-    HintCompleter(flags_by_command={"recover resume": ["--trust-unsigned x"]}),
-    HintCompleter(etcdctl_flags="--cacert=/ca"),
+TARGET_FLAGS = "--config '/my file' --cluster prod --user root --store /b"
+WITH_TALOS = HintCompleter(GlobalOptions(talosconfig=Path("/t"), context="prod", nodes="a,b").specified())
+WITH_INSECURE_TLS = HintCompleter(
+    GlobalOptions(insecure_skip_tls_verify=True, dial_timeout="9s", command_timeout="1m").specified()
 )
-VARIABLE, SET = HintCompleter(etcdctl_flags="--user=root", has_endpoints_variable=True), "ETCDCTL_ENDPOINTS=https://m1"
-SECURE, PLAIN = "etcdctl --endpoints=https://m1 defrag", "etcdctl --endpoints=http://m1 defrag"
+TIMEOUT_FLAGS = "--dial-timeout 9s --command-timeout 1m"
+LIST = "etcd-dr snapshot list"
+RESUME = "etcd-dr recover resume"
+WITH_RESUME_FLAGS = HintCompleter(flags_by_command={"recover resume": ["--trust-unsigned x"]})
+WITH_ETCDCTL_CA = HintCompleter(etcdctl_flags="--cacert=/ca")
+WITH_ENDPOINTS_VARIABLE = HintCompleter(etcdctl_flags="--user=root", has_endpoints_variable=True)
+SET_ENDPOINTS = "ETCDCTL_ENDPOINTS=https://m1"
+HTTPS_DEFRAG = "etcdctl --endpoints=https://m1 defrag"
+HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
 
 
 @pytest.mark.parametrize(
-    ("paste", "line", "completed"),
+    ("completer", "line", "expected"),
     [
-        pytest.param(FULL, LIST, f"{LIST} {PLACE}", id="the place, quoted and without the password"),
-        pytest.param(FULL, f"{LIST} | grep --store x", f"{LIST} {PLACE} | grep --store x", id="before a pipe"),
-        pytest.param(FULL, f"{LIST} && etcd-dr health", f"{LIST} {PLACE} && etcd-dr health {PLACE}", id="two commands"),
         pytest.param(
-            FULL,
+            WITH_OPTIONS, LIST, f"{LIST} {TARGET_FLAGS}", id="target options are quoted and omit the password"
+        ),
+        pytest.param(
+            WITH_OPTIONS, f"{LIST} | grep --store x", f"{LIST} {TARGET_FLAGS} | grep --store x", id="before a pipe"
+        ),
+        pytest.param(
+            WITH_OPTIONS,
+            f"{LIST} && etcd-dr health",
+            f"{LIST} {TARGET_FLAGS} && etcd-dr health {TARGET_FLAGS}",
+            id="two commands",
+        ),
+        pytest.param(
+            WITH_OPTIONS,
             "etcd-dr snapshot save",
-            f"etcd-dr snapshot save {PLACE} --recipient age1x --no-encryption",
+            f"etcd-dr snapshot save {TARGET_FLAGS} --recipient age1x --no-encryption",
             id="recipients",
         ),
         pytest.param(
-            FULL, "etcd-dr snapshot verify x", f"etcd-dr snapshot verify {PLACE} --identity key x", id="identities"
+            WITH_OPTIONS,
+            "etcd-dr snapshot verify x",
+            f"etcd-dr snapshot verify {TARGET_FLAGS} --identity key x",
+            id="identities",
         ),
         pytest.param(
-            FULL, "etcd-dr operator", "etcd-dr operator --config '/my file'", id="the operator takes the file alone"
+            WITH_OPTIONS,
+            "etcd-dr operator",
+            "etcd-dr operator --config '/my file'",
+            id="operator gets only the config file",
         ),
         pytest.param(
-            FULL,
+            WITH_OPTIONS,
             f"{LIST} --cluster a",
-            f"{LIST} {PLACE.replace(' --cluster prod', '')} --cluster a",
-            id="its own word counts",
-        ),
-        pytest.param(FULL, "etcd-dr version", None, id="the version needs nothing"),
-        pytest.param(FULL, "etcd-dr snapshot fetch --help", None, id="nor does help"),
-        pytest.param(HintCompleter(GlobalOptions().specified()), LIST, None, id="no options, as in the documentation"),
-        pytest.param(
-            TALOS, "etcd-dr doctor", "etcd-dr doctor --talosconfig /t --context prod --nodes a,b", id="the way to Talos"
+            f"{LIST} {TARGET_FLAGS.replace(' --cluster prod', '')} --cluster a",
+            id="existing option takes precedence",
         ),
         pytest.param(
-            SLOW, "etcd-dr health", f"etcd-dr health --insecure-skip-tls-verify {TIMES}", id="an unchecked member"
+            WITH_TALOS,
+            "etcd-dr doctor",
+            "etcd-dr doctor --talosconfig /t --context prod --nodes a,b",
+            id="Talos options",
         ),
-        pytest.param(SLOW, "etcd-dr recover run", f"etcd-dr recover run {TIMES}", id="which a recovery refuses"),
         pytest.param(
-            OWN, f"{RESUME} y --take-over", f"{RESUME} --trust-unsigned x y --take-over", id="options of one command"
+            WITH_INSECURE_TLS,
+            "etcd-dr health",
+            f"etcd-dr health --insecure-skip-tls-verify {TIMEOUT_FLAGS}",
+            id="TLS and timeout options",
         ),
-        pytest.param(OWN, "etcd-dr recover status", None, id="are for no other"),
-        pytest.param(TLS, SECURE, "etcdctl --cacert=/ca --endpoints=https://m1 defrag", id="etcdctl gets certificates"),
-        pytest.param(TLS, PLAIN, None, id="not without TLS"),
         pytest.param(
-            TLS, "exec x etcdctl --cacert=/a --endpoints=https://m1 defrag", None, id="nor where it has its own"
+            WITH_INSECURE_TLS,
+            "etcd-dr recover run",
+            f"etcd-dr recover run {TIMEOUT_FLAGS}",
+            id="recovery does not skip TLS verification",
         ),
-        pytest.param(TLS, f"kubectl exec x -- {SECURE}", None, id="nor in a pod"),
-        pytest.param(VARIABLE, SECURE, f"{SET} etcdctl --user=root defrag", id="flag and variable conflict"),
-        pytest.param(VARIABLE, f"a; {PLAIN}", "a; ETCDCTL_ENDPOINTS=http://m1 etcdctl defrag", id="also without TLS"),
+        pytest.param(
+            WITH_RESUME_FLAGS,
+            f"{RESUME} y --take-over",
+            f"{RESUME} --trust-unsigned x y --take-over",
+            id="command-specific options",
+        ),
+        pytest.param(
+            WITH_ETCDCTL_CA,
+            HTTPS_DEFRAG,
+            "etcdctl --cacert=/ca --endpoints=https://m1 defrag",
+            id="etcdctl gets certificates",
+        ),
+        pytest.param(
+            WITH_ENDPOINTS_VARIABLE,
+            HTTPS_DEFRAG,
+            f"{SET_ENDPOINTS} etcdctl --user=root defrag",
+            id="endpoints flag would conflict with the variable",
+        ),
+        pytest.param(
+            WITH_ENDPOINTS_VARIABLE,
+            f"a; {HTTP_DEFRAG}",
+            "a; ETCDCTL_ENDPOINTS=http://m1 etcdctl defrag",
+            id="endpoints variable without TLS",
+        ),
     ],
 )
-def test_commands_are_ready_to_be_pasted(paste: HintCompleter, line: str, completed: str | None) -> None:
-    assert paste.complete(hint("Run:", ShellCommand(line))) == hint("Run:", ShellCommand(completed or line))
+def test_adds_the_options_of_the_current_run(completer: HintCompleter, line: str, expected: str) -> None:
+    assert completer.complete(hint("Run:", ShellCommand(line))) == hint("Run:", ShellCommand(expected))
+
+
+@pytest.mark.parametrize(
+    ("completer", "line"),
+    [
+        pytest.param(WITH_OPTIONS, "etcd-dr version", id="version"),
+        pytest.param(WITH_OPTIONS, "etcd-dr snapshot fetch --help", id="help"),
+        pytest.param(HintCompleter(GlobalOptions().specified()), LIST, id="run without options"),
+        pytest.param(WITH_RESUME_FLAGS, "etcd-dr recover status", id="options are for another command"),
+        pytest.param(WITH_ETCDCTL_CA, HTTP_DEFRAG, id="etcdctl without TLS"),
+        pytest.param(
+            WITH_ETCDCTL_CA, "exec x etcdctl --cacert=/a --endpoints=https://m1 defrag", id="etcdctl with its own CA"
+        ),
+        pytest.param(WITH_ETCDCTL_CA, f"kubectl exec x -- {HTTPS_DEFRAG}", id="etcdctl in a pod"),
+    ],
+)
+def test_command_is_unchanged_if_no_option_applies(completer: HintCompleter, line: str) -> None:
+    text = hint("Run:", ShellCommand(line))
+
+    assert completer.complete(text) == text
 
 
 def test_sentences_are_not_changed() -> None:
-    text = hint(f"The output of `{LIST}` is empty.", f"Do not run {SECURE} now.")
+    text = hint(f"The output of `{LIST}` is empty.", f"Do not run {HTTPS_DEFRAG} now.")
 
-    assert replace(FULL, etcdctl_flags="--cacert=/ca").complete(text) == text
+    assert replace(WITH_OPTIONS, etcdctl_flags="--cacert=/ca").complete(text) == text
 
 
 def test_punctuation_in_a_command_does_not_hide_its_options() -> None:

@@ -1,4 +1,4 @@
-"""The manifests for Talos ask for the least role, and fit together."""
+"""The Talos manifests request minimal privileges and are consistent with each other."""
 
 from __future__ import annotations
 
@@ -15,22 +15,26 @@ def documents(name: str) -> list[dict[str, Any]]:
     return [document for document in yaml.safe_load_all((FOLDER / name).read_text()) if document]
 
 
-def test_least_role_and_nothing_else() -> None:
+def test_grants_only_the_backup_role_in_one_namespace() -> None:
     """A pod never gets os:admin."""
     [before] = documents("kubernetes-access-before-1.14.yaml")
-    [since] = documents("kubernetes-access-from-1.14.yaml")
-    [account] = [d for d in documents("namespace-and-access.yaml") if d["kind"] == "ServiceAccount"]
+    [new] = documents("kubernetes-access-from-1.14.yaml")
+    [account] = [
+        document for document in documents("namespace-and-access.yaml") if document["kind"] == "ServiceAccount"
+    ]
     old = before["machine"]["features"]["kubernetesTalosAPIAccess"]
 
-    assert account["spec"]["roles"] == old["allowedRoles"] == since["allowedRoles"] == [ROLE]
+    assert account["spec"]["roles"] == old["allowedRoles"] == new["allowedRoles"] == [ROLE]
     assert (
-        old["allowedKubernetesNamespaces"] == since["allowedKubernetesNamespaces"] == [account["metadata"]["namespace"]]
+        old["allowedKubernetesNamespaces"] == new["allowedKubernetesNamespaces"] == [account["metadata"]["namespace"]]
     )
 
 
-def test_job_mounts_what_talos_makes() -> None:
-    """The Secret has the name of the ServiceAccount, and lies where the command looks."""
-    [account] = [d for d in documents("namespace-and-access.yaml") if d["kind"] == "ServiceAccount"]
+def test_cronjob_mounts_the_secret_that_talos_creates() -> None:
+    """Talos names the Secret after the ServiceAccount. It must be mounted at the path that etcd-dr reads."""
+    [account] = [
+        document for document in documents("namespace-and-access.yaml") if document["kind"] == "ServiceAccount"
+    ]
     [job] = documents("cronjob.yaml")
     pod = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     [container] = pod["containers"]

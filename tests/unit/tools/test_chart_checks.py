@@ -1,4 +1,4 @@
-"""What the chart checks before helm installs: never more than the program itself refuses."""
+"""The Helm chart's validation must accept every value that etcd-dr accepts."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from etcd_dr.config.stores import S3Section, StoreSection
 from etcd_dr.errors import RecipientInvalid
 from tools.chart_checks import CHECKS
 
-FOUND: dict[str, Any] = yaml.safe_load(CHECKS.read_text(encoding="utf-8"))
+CHART_RULES: dict[str, Any] = yaml.safe_load(CHECKS.read_text(encoding="utf-8"))
 
 
-def _lets_through(kind: str, text: str) -> bool:
-    found = FOUND["kinds"][kind]
-    is_excepted = any(re.search(each, text) for each in found.get("but", ()))
-    return re.fullmatch(found["pattern"], text) is not None and not is_excepted
+def chart_accepts(kind: str, text: str) -> bool:
+    rule = CHART_RULES["kinds"][kind]
+    is_excluded = any(re.search(pattern, text) for pattern in rule.get("but", ()))
+    return re.fullmatch(rule["pattern"], text) is not None and not is_excluded
 
 
-def _reads(parse: Callable[[Any], object], said: object) -> bool:
+def parser_accepts(parse: Callable[[Any], object], value: object) -> bool:
     try:
-        parse(said)
+        parse(value)
     except (ValueError, RecipientInvalid):
         return False
     return True
@@ -50,32 +50,32 @@ _FIELD = st.lists(_TERM, min_size=1, max_size=3).map(",".join)
 
 
 @given(st.integers(0, 4), _FIELD)
-def test_every_schedule_that_the_program_reads_is_let_through(at: int, field: str) -> None:
-    text = " ".join(field if place == at else "*" for place in range(5))
+def test_chart_accepts_every_valid_cron_expression(position: int, field: str) -> None:
+    text = " ".join(field if index == position else "*" for index in range(5))
 
-    assert _lets_through("cron", text) or not _reads(normalize_cron, text)
+    assert chart_accepts("cron", text) or not parser_accepts(normalize_cron, text)
 
 
-def test_durations_are_told_as_the_program_does() -> None:
-    """`6m` is half a year to restic, so a long duration refuses it."""
+def test_chart_and_parser_agree_on_durations() -> None:
+    """Long durations reject `6m`, which means six months in restic."""
     for parts in product(["0", "6", "1.5 ", "200"], ["s", "m", "H", "days", "min", "M", "x"], ["", "2h", " 5 d"]):
         text = "".join(parts)
-        is_read = _reads(parse_duration, text)
-        assert _lets_through("duration", text) is is_read, text
-        assert _lets_through("positive_duration", text) is (is_read and bool(parse_duration(text))), text
+        is_valid = parser_accepts(parse_duration, text)
+        assert chart_accepts("duration", text) is is_valid, text
+        assert chart_accepts("positive_duration", text) is (is_valid and bool(parse_duration(text))), text
     for text in map("".join, product(["1", "6", "60", "200"], ["m", "min", "d", "h"], ["", "2h", " 5 d", "30s"])):
-        assert _lets_through("long_duration", text) is _reads(parse_long_duration, text), text
+        assert chart_accepts("long_duration", text) is parser_accepts(parse_long_duration, text), text
 
 
-def test_day_that_never_comes_is_told_as_the_program_does() -> None:
-    """Where a weekday is named too, either of them is enough."""
+def test_chart_and_parser_agree_on_impossible_dates() -> None:
+    """If a cron expression also specifies a weekday, either the day or the weekday can match."""
     for day, months, weekday in product(range(29, 32), ["2", "feb,04", "SEP", "04,12"], "*?1"):
         text = f"0 3 {day} {months} {weekday}"
-        assert _lets_through("cron", text) is _reads(normalize_cron, text), text
+        assert chart_accepts("cron", text) is parser_accepts(normalize_cron, text), text
 
 
 @pytest.mark.parametrize(
-    ("section", "beside", "field", "text", "kind"),
+    ("section", "required_fields", "field", "text", "kind"),
     [
         (EtcdSection, {}, "endpoints", "HTTPS://[::1]:2379/", "endpoint"),
         (EtcdSection, {}, "endpoints", "http://etcd-0.etcd.svc:02379", "endpoint"),
@@ -100,18 +100,17 @@ def test_day_that_never_comes_is_told_as_the_program_does() -> None:
     ],
     ids=str,
 )
-def test_unusual_text_that_the_program_takes_is_let_through(
-    section: Any, beside: dict[str, Any], field: str, text: str, kind: str
+def test_chart_accepts_unusual_but_valid_values(
+    section: Any, required_fields: dict[str, Any], field: str, text: str, kind: str
 ) -> None:
-    """What a person would not write, and the program reads all the same."""
     is_list = field in ("endpoints", "trusted_addresses")
-    section.model_validate({**beside, field: [text] if is_list else text})
+    section.model_validate({**required_fields, field: [text] if is_list else text})
 
-    assert _lets_through(kind, text)
+    assert chart_accepts(kind, text)
 
 
 @pytest.mark.parametrize(
-    ("text", "is_right"),
+    ("text", "is_valid"),
     [
         ("age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2", True),
         (" age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2\n", True),
@@ -122,5 +121,5 @@ def test_unusual_text_that_the_program_takes_is_let_through(
         ("AGE-SECRET-KEY-1QQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQQ", False),
     ],
 )
-def test_recipients_are_read_as_the_operator_reads_them(text: str, is_right: bool) -> None:
-    assert _lets_through("recipient", text) is _reads(parse_recipients, [text]) is is_right
+def test_chart_and_parser_agree_on_recipients(text: str, is_valid: bool) -> None:
+    assert chart_accepts("recipient", text) is parser_accepts(parse_recipients, [text]) is is_valid

@@ -1,4 +1,4 @@
-"""What `make release` refuses, and what it promises of the files that it lays out."""
+"""The preconditions of `make release`, and the files that it produces."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RELEASE = Release(version="1.2.3", commit="c0ffee", committed_at=1_700_000_000, 
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A committed project of version 1.2.3."""
+    """A Git repository with one commit, at version 1.2.3."""
     project = tmp_path / "project"
     for name, text in {
         "operator/etcd_dr/__init__.py": '__version__ = "1.2.3"\n',
@@ -36,28 +36,31 @@ def checkout(tmp_path: Path) -> Path:
 
 def _commit(project: Path, subject: str) -> None:
     run("git", "add", ".", cwd=project)
-    named = ("-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgSign=false")
-    run("git", *named, "commit", "--quiet", "--message", subject, cwd=project)
+    git_options = ("-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgSign=false")
+    run("git", *git_options, "commit", "--quiet", "--message", subject, cwd=project)
 
 
-def test_release_is_the_commit_under_one_version(checkout: Path) -> None:
-    """A second run has the same dates, because they are the commit's."""
-    found = read_release(checkout, registry="registry.example/backup/")
+def test_release_has_the_version_hash_and_time_of_the_commit(checkout: Path) -> None:
+    """Using the commit time makes the release reproducible."""
+    release = read_release(checkout, registry="registry.example/backup/")
 
-    assert found.image == "registry.example/backup/etcd-dr:1.2.3"
-    assert run("git", "log", "-1", "--format=%H %ct", cwd=checkout).split() == [found.commit, str(found.committed_at)]
+    assert release.image == "registry.example/backup/etcd-dr:1.2.3"
+    assert run("git", "log", "-1", "--format=%H %ct", cwd=checkout).split() == [
+        release.commit,
+        str(release.committed_at),
+    ]
 
 
-def test_what_is_not_committed_is_refused(checkout: Path) -> None:
-    """Nobody could tell later what was released."""
+def test_rejects_uncommitted_files(checkout: Path) -> None:
+    """The release could not be traced to its source."""
     (checkout / "forgotten.py").touch()
 
     with pytest.raises(ToolError, match=r"forgotten\.py"):
         read_release(checkout, registry="r")
 
 
-def test_versions_that_differ_are_refused(checkout: Path) -> None:
-    """The chart would ask for an image that does not exist."""
+def test_rejects_inconsistent_versions(checkout: Path) -> None:
+    """The chart would refer to an image that does not exist."""
     (checkout / "deploy" / "Dockerfile").write_text("ARG VERSION=1.2.4\n")
     _commit(checkout, "second")
 
@@ -65,8 +68,8 @@ def test_versions_that_differ_are_refused(checkout: Path) -> None:
         read_release(checkout, registry="r")
 
 
-def test_version_that_was_released_is_not_made_of_another_commit(checkout: Path) -> None:
-    """Two archives of the same name would differ."""
+def test_rejects_a_version_that_is_tagged_on_another_commit(checkout: Path) -> None:
+    """Two different archives would have the same name."""
     run("git", "-c", "tag.gpgSign=false", "tag", "v1.2.3", cwd=checkout)
     assert read_release(checkout, registry="r").version == "1.2.3"
     (checkout / "later.py").touch()
@@ -76,35 +79,36 @@ def test_version_that_was_released_is_not_made_of_another_commit(checkout: Path)
         read_release(checkout, registry="r")
 
 
-def _pretend_image(_: Release, directory: Path) -> None:
+def _write_fake_image(_: Release, directory: Path) -> None:
     (directory / "etcd-dr-1.2.3-image-amd64.tar").write_text("an image")
 
 
-def test_files_come_together_and_are_never_replaced(tmp_path: Path) -> None:
-    """A part that fails leaves nothing behind, and a release that is there already stays."""
+def test_release_is_written_atomically_and_never_overwritten(tmp_path: Path) -> None:
 
     def fail(_: Release, __: Path) -> None:
         raise ToolError("no compiler")
 
-    dist, scratch = tmp_path / "dist", tmp_path / "scratch"
+    dist = tmp_path / "dist"
+    scratch = tmp_path / "scratch"
     with pytest.raises(ToolError, match="no compiler"):
-        build_release(RELEASE, dist, scratch=scratch, steps=(_pretend_image, fail))
+        build_release(RELEASE, dist, scratch=scratch, steps=(_write_fake_image, fail))
     assert not dist.exists()
 
-    build_release(RELEASE, dist, scratch=scratch, steps=(_pretend_image,))
+    build_release(RELEASE, dist, scratch=scratch, steps=(_write_fake_image,))
     (dist / "SHA256SUMS").write_text("kept")
     with pytest.raises(ToolError, match="is not empty"):
-        build_release(RELEASE, dist, scratch=scratch, steps=(_pretend_image,))
+        build_release(RELEASE, dist, scratch=scratch, steps=(_write_fake_image,))
 
     assert (dist / "SHA256SUMS").read_text() == "kept"
     assert "docker://registry.example/backup/etcd-dr:1.2.3" in (dist / "publish.sh").read_text()
 
 
-def test_users_check_sums_and_signature_with_stock_programs(tmp_path: Path) -> None:
-    """The commands of docs/releasing.md pass, and fail once a file was changed."""
-    key, dist = tmp_path / "key", tmp_path / "dist"
+def test_standard_tools_verify_the_checksums_and_the_signature(tmp_path: Path) -> None:
+    """The documented verification commands succeed, and fail after a file is modified."""
+    key = tmp_path / "key"
+    dist = tmp_path / "dist"
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
-    build_release(RELEASE, dist, scratch=tmp_path / "scratch", steps=(_pretend_image,))
+    build_release(RELEASE, dist, scratch=tmp_path / "scratch", steps=(_write_fake_image,))
 
     (dist / "allowed_signers").write_text(sign(dist, key) + "\n")
 
@@ -115,8 +119,7 @@ def test_users_check_sums_and_signature_with_stock_programs(tmp_path: Path) -> N
     assert subprocess.run(check, shell=True, cwd=dist, check=False).returncode != 0
 
 
-def test_bill_of_materials_names_what_the_archive_holds(tmp_path: Path) -> None:
-    """Libraries are known by their own metadata, and the same archive gives the same bytes."""
+def test_sbom_lists_libraries_from_their_metadata_and_is_reproducible(tmp_path: Path) -> None:
     metadata = b"Metadata-Version: 2.4\nName: Typing_Extensions\nVersion: 4.16.0\nLicense-Expression: PSF-2.0\n\n"
     with zstandard.open(tmp_path / "a.tar.zst", "wb") as packed, tarfile.open(fileobj=packed, mode="w|") as archive:
         member = tarfile.TarInfo("etcd-dr/python/typing_extensions-4.16.0.dist-info/METADATA")
@@ -129,16 +132,14 @@ def test_bill_of_materials_names_what_the_archive_holds(tmp_path: Path) -> None:
         )
 
     [library] = json.loads((tmp_path / "bill").read_bytes())["components"]
-    assert (library["purl"], library["licenses"]) == (
-        "pkg:pypi/typing-extensions@4.16.0",
-        [{"license": {"id": "PSF-2.0"}}],
-    )
+    assert library["purl"] == "pkg:pypi/typing-extensions@4.16.0"
+    assert library["licenses"] == [{"license": {"id": "PSF-2.0"}}]
     assert (tmp_path / "bill").read_bytes() == (tmp_path / "again").read_bytes()
 
 
-def test_program_of_go_is_known_by_its_modules() -> None:
-    """The one that built it has no release, a replaced one is not in it, and the standard library is."""
-    listed = """etcdutl: go1.26.8 X:nosomething
+def test_parses_the_modules_of_a_go_binary() -> None:
+    """The result includes the standard library, and omits the unversioned main module and replaced modules."""
+    build_info = """etcdutl: go1.26.8 X:nosomething
 \tpath\tgo.etcd.io/etcd/etcdutl/v3
 \tmod\tetcd-dr.invalid/etcd-3.6\t(devel)\t
 \tdep\tgo.etcd.io/etcd/etcdutl/v3\tv3.6.17\th1:a=
@@ -147,7 +148,7 @@ def test_program_of_go_is_known_by_its_modules() -> None:
 \tbuild\tCGO_ENABLED=0
 """
 
-    assert parse_go_modules(listed) == {
+    assert parse_go_modules(build_info) == {
         "go.etcd.io/etcd/etcdutl/v3": "v3.6.17",
         "example.com/net": "v0.2.0",
         "stdlib": "1.26.8",

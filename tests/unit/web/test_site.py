@@ -1,4 +1,4 @@
-"""What the pages and their JSON say, and what they never do, over real HTTP."""
+"""The content and the security properties of the status pages and their JSON API, over real HTTP."""
 
 from __future__ import annotations
 
@@ -34,11 +34,13 @@ from fakes.status_board import HOUR, NOW, busy, kept, objects, outlook, report_o
 
 PAGES = ["/", *(f"/clusters/{name}" for name in ("prod", "staging", "edge-berlin", "lab", "edge-oslo"))]
 HOSTILE = "<script>alert(1)</script>\x1b[2J\u202e'\"><img src=x onerror=alert(2)>"
-ROOT, PROD, API = Path(__file__).parents[3], "/clusters/prod", "/api/v1/clusters"
+ROOT = Path(__file__).parents[3]
+PROD = "/clusters/prod"
+API = "/api/v1/clusters"
 
 
 class Outline(HTMLParser):
-    """The tags of a page, its ids, and whether they are nested properly."""
+    """Collects the tags of a page and checks that they are properly nested."""
 
     VOID = frozenset({"meta", "link", "input", "br", "use", "path", "circle", "rect", "line"})
 
@@ -58,7 +60,7 @@ class Outline(HTMLParser):
 
     def handle_endtag(self, tag: str) -> None:
         if tag not in self.VOID:
-            assert self.open.pop() == tag, f"</{tag}> closes something else"
+            assert self.open.pop() == tag, f"</{tag}> does not match the open tag"
 
     def all(self, tag: str) -> list[dict[str, str | None]]:
         return [attributes for name, attributes in self.tags if name == tag]
@@ -72,77 +74,90 @@ def site() -> Iterator[PageClient]:
 
 @pytest.fixture
 def client(site: PageClient) -> Iterator[PageClient]:
-    """The made-up site; what a test changes of `prod` is taken back."""
+    """A client for the shared example site. Changes to `prod` are reverted after each test."""
     before = site.board.of("prod")
     yield site
     site.board.update("prod", **{field.name: getattr(before, field.name) for field in fields(before)[1:]})
 
 
-def page_with(client: PageClient, **changes: object) -> str:
+def prod_page_with(client: PageClient, **changes: object) -> str:
+    """Update the state of `prod` and return its page."""
     client.board.update("prod", **changes)
-    return client.ask(PROD).body
+    return client.request(PROD).body
 
 
-def document(client: PageClient, cluster: str = "") -> dict[str, Any]:
-    return json.loads(client.ask(f"{API}/{cluster}".rstrip("/")).body)
+def get_json(client: PageClient, cluster: str = "") -> dict[str, Any]:
+    return json.loads(client.request(f"{API}/{cluster}".rstrip("/")).body)
 
 
-def text_of(page: str) -> str:
-    """Return its words, and its commands without the cluster."""
+def visible_text(page: str) -> str:
+    """Return the text of a page without tags and without `--cluster prod` in commands."""
     return re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", page)).replace(" --cluster prod", "")
 
 
-def test_what_fills_etcd_comes_from_the_manifest_and_its_names_from_memory(client: PageClient) -> None:
+def test_usage_comes_from_the_manifest_and_its_names_from_memory(client: PageClient) -> None:
     kinds = StoredUsage(rows=("7 9000 2 1000 /registry/pods/",), etcd_prefixes=("/registry",), has_names=False)
     names = StoredUsage(rows=(f"7 9000 2 1000 /{HOSTILE}/",))
     older = snapshot(NOW - HOUR)
     newer = catalog_of(older.with_records(manifest=older.manifest.replace(usage=kinds)))
-    counted = SnapshotObjects(str(older.id), older.taken_at, {}, usage=names.table)
+    counts = SnapshotObjects(str(older.id), older.taken_at, {}, usage=names.table)
 
-    assert "usage was not recorded for this snapshot" in page_with(client, catalog=catalog_of(older), objects=None)
-    assert document(client, "prod")["usage"] is None
-    page = text_of(page_with(client, catalog=newer, objects=replace(counted, snapshot_id="another")))
+    assert "usage was not recorded for this snapshot" in prod_page_with(client, catalog=catalog_of(older), objects=None)
+    assert get_json(client, "prod")["usage"] is None
+    page = visible_text(prod_page_with(client, catalog=newer, objects=replace(counts, snapshot_id="another")))
     assert "pods (all) 7 9.0 kB 2 1.0 kB 100 %" in page
     assert "snapshot.names_in_clear" in page
-    page = page_with(client, objects=counted)
-    assert ("&lt;script&gt;" in page, "\x1b" in page, Outline(page).all("img")) == (True, False, [])
-    assert document(client, "prod")["usage"]["rows"][0]["prefix"] == f"/{HOSTILE}/"
+    page = prod_page_with(client, objects=counts)
+    assert "&lt;script&gt;" in page
+    assert "\x1b" not in page
+    assert Outline(page).all("img") == []
+    assert get_json(client, "prod")["usage"]["rows"][0]["prefix"] == f"/{HOSTILE}/"
 
 
 @pytest.mark.parametrize("path", PAGES)
-def test_every_page_is_well_formed_and_needs_nothing_from_elsewhere(client: PageClient, path: str) -> None:
-    """No CDN, no inline script or style, one main, ids that are unique, tables with headers."""
-    answer = client.ask(path)
-    outline = Outline(answer.body)
-    ids = [i for _, attributes in outline.tags if (i := attributes.get("id"))]
-    addresses = [a for _, at in outline.tags for a in (at.get("href"), at.get("src"), at.get("action")) if a]
+def test_every_page_is_well_formed_and_self_contained(client: PageClient, path: str) -> None:
+    response = client.request(path)
+    outline = Outline(response.body)
+    ids = [element_id for _, attributes in outline.tags if (element_id := attributes.get("id"))]
+    addresses = [
+        address
+        for _, attributes in outline.tags
+        for address in (attributes.get("href"), attributes.get("src"), attributes.get("action"))
+        if address
+    ]
 
-    assert answer.status == 200
+    assert response.status == 200
     assert outline.open == []
     assert len(ids) == len(set(ids))
-    assert [a for a in addresses if not a.startswith(("/", "#", "?"))] == []
+    assert [address for address in addresses if not address.startswith(("/", "#", "?"))] == []
     assert outline.all("style") == []
-    assert [s for s in outline.all("script") if "src" not in s] == []
-    assert [at for _, at in outline.tags if "style" in at or any(name.startswith("on") for name in at)] == []
-    assert (len(outline.all("main")), len(outline.all("h1"))) == (1, 1)
+    assert [script for script in outline.all("script") if "src" not in script] == []
+    assert [
+        attributes
+        for _, attributes in outline.tags
+        if "style" in attributes or any(name.startswith("on") for name in attributes)
+    ] == []
+    assert len(outline.all("main")) == 1
+    assert len(outline.all("h1")) == 1
     assert all(th.get("scope") for th in outline.all("th"))
     assert outline.all("html")[0]["lang"] == "en"
-    assert '<noscript><meta http-equiv="refresh"' in answer.body
+    assert '<noscript><meta http-equiv="refresh"' in response.body
 
 
-def test_every_answer_forbids_what_the_page_does_not_need(client: PageClient) -> None:
+def test_every_response_has_security_headers(client: PageClient) -> None:
     for path in ("/", PROD, "/nowhere", "/static/page.css", API, "/login"):
-        headers = client.ask(path).headers
+        headers = client.request(path).headers
 
         policy = headers["content-security-policy"]
         assert {"default-src 'none'", "frame-ancestors 'none'"} <= set(policy.split("; "))
-        assert ("unsafe" in policy, "server" in headers, headers["x-content-type-options"]) == (False, False, "nosniff")
+        assert "unsafe" not in policy
+        assert "server" not in headers
+        assert headers["x-content-type-options"] == "nosniff"
         assert ("no-store" in headers["cache-control"]) is not path.startswith("/static/")
 
 
-def test_the_verdict_is_the_first_thing_that_is_said(client: PageClient) -> None:
-    """With its figures, before anything else of the page."""
-    page = client.ask("/clusters/staging").body.partition("<main")[2]
+def test_cluster_page_starts_with_the_verdict_and_its_figures(client: PageClient) -> None:
+    page = client.request("/clusters/staging").body.partition("<main")[2]
 
     assert page.index('class="verdict yes-but"') < page.index('class="figures"') < page.index('id="members"')
     assert "<dd>12m 40s</dd>" in page
@@ -150,8 +165,8 @@ def test_the_verdict_is_the_first_thing_that_is_said(client: PageClient) -> None
     assert "etcd-dr drill run --cluster staging" in page
 
 
-def test_worst_cluster_is_the_first_of_all(client: PageClient) -> None:
-    page = client.ask("/").body
+def test_overview_sorts_clusters_by_severity(client: PageClient) -> None:
+    page = client.request("/").body
 
     assert re.findall(r'id="to-([a-z-]+)"', page) == ["edge-berlin", "edge-oslo", "lab", "staging", "prod"]
     assert re.findall(r"\d+", page.partition("<title>")[2].partition("</title>")[0]) == ["1", "1", "1", "2", "1"]
@@ -159,9 +174,11 @@ def test_worst_cluster_is_the_first_of_all(client: PageClient) -> None:
     assert counts == [("no", "1"), ("no", "1"), ("unknown", "1"), ("yes-but", "2"), ("yes", "1")]
 
 
-def test_change_on_the_board_is_on_the_page(client: PageClient) -> None:
-    assert "<title>yes: prod" in page_with(client)
-    assert "<title>unknown: prod" in page_with(client, store_failure=Failure("store.unreachable", "connection refused"))
+def test_page_reflects_updates_to_the_status_board(client: PageClient) -> None:
+    assert "<title>yes: prod" in prod_page_with(client)
+    assert "<title>unknown: prod" in prod_page_with(
+        client, store_failure=Failure("store.unreachable", "connection refused")
+    )
 
 
 def test_data_loss_comes_before_the_quorum_of_a_cluster_that_restarted_empty(client: PageClient) -> None:
@@ -169,8 +186,8 @@ def test_data_loss_comes_before_the_quorum_of_a_cluster_that_restarted_empty(cli
     loss = Finding("data.older_than_snapshot", Severity.CRITICAL, "data loss: the cluster is empty", restore)
     report = replace(report_of(healthy(3), "prod"), findings=(loss,))
 
-    page = page_with(client, report=report)
-    overview = client.ask("/").body
+    page = prod_page_with(client, report=report)
+    overview = client.request("/").body
 
     assert "<title>data loss: prod" in page
     assert page.index(f"prod: {loss.summary}") < page.index("etcd-dr restore --cluster prod") < page.index("Quorum:")
@@ -182,14 +199,14 @@ def test_data_loss_comes_before_the_quorum_of_a_cluster_that_restarted_empty(cli
 def test_backticks_in_a_hint_become_inline_code(client: PageClient) -> None:
     failure = Failure("store.denied", "access denied", "Set `<a>` in the file.\nOne ` stays.")
 
-    page = page_with(client, failures=1, last_failure=failure)
+    page = prod_page_with(client, failures=1, last_failure=failure)
 
     assert "Set <code>&lt;a&gt;</code> in the file. One ` stays." in page
 
 
-def test_hostile_names_are_harmless(client: PageClient) -> None:
-    """Names of a bucket or a member are text on the page, and control characters are seen as what they are."""
-    report, failure = report_of(healthy(3), "prod"), Failure(HOSTILE, HOSTILE, hint(HOSTILE, ShellCommand(HOSTILE)))
+def test_escapes_html_and_control_characters_in_untrusted_text(client: PageClient) -> None:
+    report = report_of(healthy(3), "prod")
+    failure = Failure(HOSTILE, HOSTILE, hint(HOSTILE, ShellCommand(HOSTILE)))
     member = MemberHealth(
         HOSTILE, role=MemberRole.VOTER, is_reachable=False, failure=HOSTILE, version=HOSTILE, alarms=(HOSTILE,)
     )
@@ -202,13 +219,15 @@ def test_hostile_names_are_harmless(client: PageClient) -> None:
     )
     quorum = replace(report.quorum, reason=HOSTILE, would_tell=HOSTILE)
     damaged = snapshot("2026-08-20 03:00", state="damaged", cluster=HOSTILE)
-    proofs = tuple(p.replace(detail=HOSTILE, result=VerificationResult.FAILED) for p in damaged.verifications)
+    verifications = tuple(
+        verification.replace(detail=HOSTILE, result=VerificationResult.FAILED) for verification in damaged.verifications
+    )
 
-    page = page_with(
+    page = prod_page_with(
         client,
         store=HOSTILE,
         report=replace(report, members=(member,), findings=(finding,), quorum=quorum),
-        catalog=catalog_of(damaged.with_records(verifications=proofs)),
+        catalog=catalog_of(damaged.with_records(verifications=verifications)),
         store_failure=failure,
         failures=1,
         last_failure=failure,
@@ -220,140 +239,151 @@ def test_hostile_names_are_harmless(client: PageClient) -> None:
         ),
     )
 
-    assert ("alert(1)" in page, "\\u202e" in page) == (True, True)
-    for each in (page, client.ask("/").body):
-        assert (len(Outline(each).all("script")), Outline(each).all("img"), re.findall("[\x1b\u202e]", each)) == (
-            1,
-            [],
-            [],
-        )
+    assert "alert(1)" in page
+    assert "\\u202e" in page
+    for html in (page, client.request("/").body):
+        assert len(Outline(html).all("script")) == 1
+        assert Outline(html).all("img") == []
+        assert re.findall("[\x1b\u202e]", html) == []
 
 
-def test_recovery_that_failed_is_told_with_the_ways_on_and_back(client: PageClient) -> None:
-    """On the page of the cluster, on the overview, and in JSON; without one there is no line."""
-    assert 'id="recovery"' not in page_with(client)
+def test_failed_recovery_is_shown_with_the_resume_and_abort_commands(client: PageClient) -> None:
+    assert 'id="recovery"' not in prod_page_with(client)
     failed = MonitoredRecovery(
         "r1", MonitoredRecoveryState.FAILED, NOW, by="alice@home", step="start-m2", detail="it exited"
     )
 
-    told, said = text_of(page_with(client, recovery=ProbeResult(failed))), document(client, "prod")["recovery"]
+    text = visible_text(prod_page_with(client, recovery=ProbeResult(failed)))
+    recovery = get_json(client, "prod")["recovery"]
 
-    assert all(
-        each in told for each in ("start-m2", "it exited", "etcd-dr recover resume r1", "etcd-dr recover abort r1")
-    )
-    assert "start-m2" in text_of(client.ask("/").body)
-    assert (said["state"], said["step"]) == ("failed", "start-m2")
+    assert "start-m2" in text
+    assert "it exited" in text
+    assert "etcd-dr recover resume r1" in text
+    assert "etcd-dr recover abort r1" in text
+    assert "start-m2" in visible_text(client.request("/").body)
+    assert recovery["state"] == "failed"
+    assert recovery["step"] == "start-m2"
 
 
-def test_recovery_is_told_where_drills_are() -> None:
-    """Nobody who has just recovered a cluster wants to read that nothing was ever restored."""
+def test_completed_recovery_replaces_the_note_that_no_drill_has_passed() -> None:
     taken = snapshot(NOW - 2 * HOUR)
     catalog = Catalog("prod", (taken,), recovered=RecoveredSnapshot(taken.manifest.id, NOW - HOUR))
 
     with served(StatusBoard([ClusterState("prod", "s3://b/", catalog=catalog, catalog_read_at=NOW)])) as client:
-        page = page_with(client)
+        page = prod_page_with(client)
 
-    assert f"The cluster was recovered from {taken.manifest.id} 60m ago" in text_of(page)
+    assert f"The cluster was recovered from {taken.manifest.id} 60m ago" in visible_text(page)
     assert "no drill has passed" not in page
 
 
-def test_snapshot_of_a_time_still_to_come_has_no_age(client: PageClient) -> None:
-    assert "age unknown" not in page_with(client)
+def test_snapshot_with_a_future_timestamp_has_an_unknown_age(client: PageClient) -> None:
+    assert "age unknown" not in prod_page_with(client)
     *others, newest = kept().snapshots
     later = newest.with_records(manifest=newest.manifest.replace(taken_at=NOW + timedelta(days=1500)))
 
-    page = page_with(client, catalog=catalog_of(*others, later))
+    page = prod_page_with(client, catalog=catalog_of(*others, later))
 
-    assert (page.count("age unknown"), "in 1500d" in page) == (1, False)
+    assert page.count("age unknown") == 1
+    assert "in 1500d" not in page
 
 
-def vanished_card(client: PageClient, counted: SnapshotObjects | None) -> str:
-    page = page_with(client, objects=counted)
+def deleted_objects_card(client: PageClient, counts: SnapshotObjects | None) -> str:
+    page = prod_page_with(client, objects=counts)
     return page[page.index('<section id="vanished"') : page.index('<section id="points"')]
 
 
-def test_what_vanished_is_told_with_the_command_that_brings_it_back(client: PageClient) -> None:
-    """Ten namespaces are shown, and how many more there are; what belongs to none is listed."""
+def test_deleted_objects_are_shown_with_a_restore_command(client: PageClient) -> None:
+    """The card shows ten namespaces and counts the rest. Cluster-scoped objects get a list command instead."""
     teams = [NamespaceLoss(f"team-{n}", (("Secret", 1),)) for n in range(11)]
     shop = NamespaceLoss("shop", tuple((f"Kind{n}", 9 - n) for n in range(9)), is_gone=True)
 
-    card = vanished_card(client, objects(shop, NamespaceLoss("", (("ClusterRole", 2),)), *teams))
+    card = deleted_objects_card(client, objects(shop, NamespaceLoss("", (("ClusterRole", 2),)), *teams))
 
-    told = text_of(card)
-    assert all(each in told for each in ("shop : 9 Kind0, 8 Kind1", "1 more", "2 ClusterRole", "3 more"))
-    assert "etcd-dr objects restore -n shop --before-deletion --dry-run" in told
-    assert (card.count('class="chip"'), told.count("objects restore"), told.count("objects list --deleted")) == (
-        1,
-        9,
-        2,
-    )
+    text = visible_text(card)
+    assert "shop : 9 Kind0, 8 Kind1" in text
+    assert "1 more" in text
+    assert "2 ClusterRole" in text
+    assert "3 more" in text
+    assert "etcd-dr objects restore -n shop --before-deletion --dry-run" in text
+    assert card.count('class="chip"') == 1
+    assert text.count("objects restore") == 9
+    assert text.count("objects list --deleted") == 2
 
 
 @pytest.mark.parametrize(
-    ("counted", "said", "unsaid"),
+    ("counts", "present", "absent"),
     [
         pytest.param(
             objects(),
             "No object counts decreased between the snapshots",
             "taken by another process",
-            id="nothing vanished",
+            id="nothing was deleted",
         ),
         pytest.param(
             None,
             "shown after the operator has taken two snapshots",
             "No object counts decreased",
-            id="nothing was counted yet",
+            id="no snapshot was counted",
         ),
         pytest.param(
-            replace(objects(), since=None), "shown after the next snapshot", "No object counts decreased", id="one was"
+            replace(objects(), since=None),
+            "shown after the next snapshot",
+            "No object counts decreased",
+            id="only one snapshot was counted",
         ),
         pytest.param(
             replace(objects(), since=None, counts=None),
             "objects.not_counted",
             "No object counts decreased",
-            id="one could not be",
+            id="counting failed",
         ),
         pytest.param(
             replace(objects(), taken_at=NOW - 2 * HOUR),
             "taken by another process",
             "are shown after",
-            id="a newer one was not",
+            id="a newer snapshot was not counted",
         ),
         pytest.param(replace(objects(), counts={}), " hidden>\n", "are shown after", id="etcd without Kubernetes"),
         pytest.param(
             objects(NamespaceLoss("a; id", (("Secret", 1),))),
             "a; id",
             "etcd-dr",
-            id="a name that is no namespace is in no command",
+            id="no command for an invalid namespace name",
         ),
     ],
 )
-def test_card_of_vanished_objects(client: PageClient, counted: SnapshotObjects | None, said: str, unsaid: str) -> None:
-    card = vanished_card(client, counted)
+def test_deleted_objects_card_explains_its_state(
+    client: PageClient, counts: SnapshotObjects | None, present: str, absent: str
+) -> None:
+    card = deleted_objects_card(client, counts)
 
-    assert (said in card, unsaid in card) == (True, False)
+    assert present in card
+    assert absent not in card
 
 
-def test_json_says_the_same_with_the_documented_keys(client: PageClient) -> None:
-    """In short for all, and everything about one; programs are written against docs/reference/status-api.md."""
-    short, berlin, prod = document(client)["clusters"], document(client, "edge-berlin"), document(client, "prod")
+def test_json_api_returns_the_documented_keys(client: PageClient) -> None:
+    """Clients rely on the keys in docs/reference/status-api.md."""
+    summaries = get_json(client)["clusters"]
+    berlin = get_json(client, "edge-berlin")
+    prod = get_json(client, "prod")
     page = (ROOT / "docs" / "reference" / "status-api.md").read_text()
     table = re.findall(r"^\| `(\w+)` \|", page.partition("## Get one cluster")[2].partition("\n#")[0], re.M)
 
-    assert set(prod) == {*table, *short[0], "version", "at"}
-    answers = {"prod": "yes", "staging": "yes-but", "edge-berlin": "yes-but", "lab": "unknown", "edge-oslo": "no"}
-    assert {each["cluster"]: each["recoverable"] for each in short} == answers
+    assert set(prod) == {*table, *summaries[0], "version", "at"}
+    verdicts = {"prod": "yes", "staging": "yes-but", "edge-berlin": "yes-but", "lab": "unknown", "edge-oslo": "no"}
+    assert {summary["cluster"]: summary["recoverable"] for summary in summaries} == verdicts
     assert berlin["readiness"]["reasons"][0]["code"] == "quorum.lost"
     assert berlin["health"]["quorum"]["verdict"] == "lost-may-return"
-    assert (len(berlin["snapshots"]), berlin["schedule"]["next_start_at"]) == (54, "2026-08-20T04:00:00Z")
-    assert document(client, "nobody")["error"]["code"] == "page.404"
+    assert len(berlin["snapshots"]) == 54
+    assert berlin["schedule"]["next_start_at"] == "2026-08-20T04:00:00Z"
+    assert get_json(client, "missing")["error"]["code"] == "page.404"
 
 
-def test_json_says_what_vanished(client: PageClient) -> None:
-    """By namespace, with the command; null where it is not known."""
-    prod, edge = (json.loads(client.ask(f"/api/v1/clusters/{name}").body) for name in ("prod", "edge-oslo"))
+def test_json_api_lists_deleted_objects_by_namespace(client: PageClient) -> None:
+    prod, edge = (json.loads(client.request(f"/api/v1/clusters/{name}").body) for name in ("prod", "edge-oslo"))
 
-    assert (prod["vanished"]["since"], prod["vanished"]["until"]) == ("2026-08-20T02:00:00Z", "2026-08-20T03:00:00Z")
+    assert prod["vanished"]["since"] == "2026-08-20T02:00:00Z"
+    assert prod["vanished"]["until"] == "2026-08-20T03:00:00Z"
     assert prod["vanished"]["namespaces"][1] == {
         "namespace": "monitoring",
         "is_gone": False,
@@ -364,127 +394,150 @@ def test_json_says_what_vanished(client: PageClient) -> None:
     assert edge["vanished"] is None
 
 
-def test_there_is_nothing_else_and_no_file_of_the_machine(client: PageClient) -> None:
-    clusters = [f"/clusters/{name}" for name in ("", "nobody", "prod/", "..%2f..%2fetc")]
+def test_unknown_paths_and_path_traversal_return_404(client: PageClient) -> None:
+    clusters = [f"/clusters/{name}" for name in ("", "missing", "prod/", "..%2f..%2fetc")]
     files = [
         f"/static/{name}" for name in ("", "no.css", "../site.py", "..%2fsite.py", "%2e%2e/site.py", "/etc/passwd")
     ]
 
     for path in ("/nowhere", "/templates/frame.html", "/api/v1", "/metrics", *clusters, *files):
-        answer = client.ask(path)
+        response = client.request(path)
 
-        assert answer.status == 404, path
-        assert 'id="message-title"' in answer.body or '"page.404"' in answer.body
+        assert response.status == 404, path
+        assert 'id="message-title"' in response.body or '"page.404"' in response.body
 
 
-def test_every_reason_is_explained() -> None:
-    told = (ROOT / "docs" / "concepts" / "recovery-readiness.md").read_text()
+def test_every_readiness_reason_is_documented() -> None:
+    text = (ROOT / "docs" / "concepts" / "recovery-readiness.md").read_text()
     codes = set(re.findall(r'"(\w+\.\w+)"', (ROOT / "operator/etcd_dr/domain/readiness/verdict.py").read_text()))
 
-    assert (len(codes) > 15, {code for code in codes if f"`{code}`" not in told}) == (True, set())
+    assert len(codes) > 15
+    assert {code for code in codes if f"`{code}`" not in text} == set()
 
 
-def test_next_version_is_told_with_the_command_that_looks_at_all_and_with_what_it_brings_out(
+def test_shows_the_upgrade_verdict_with_its_findings_and_the_check_command(
     client: PageClient,
 ) -> None:
-    """Most clusters are `unproven` from inside Kubernetes, and that is no alarm."""
-    calm = page_with(client).partition('<div id="next-version"')[2].partition('<section id="vanished"')[0]
-    page, said = page_with(client, outlook=outlook(**{"enable-v2": "false"})), document(client, "prod")["next_version"]
+    """From inside Kubernetes, the check is inconclusive for most clusters, so this verdict must not be alarming."""
+    default_card = prod_page_with(client).partition('<div id="next-version"')[2].partition('<section id="vanished"')[0]
+    page = prod_page_with(client, outlook=outlook(**{"enable-v2": "false"}))
+    next_version = get_json(client, "prod")["next_version"]
 
-    assert ("<b>inconclusive</b>" in calm, 'class="findings"' in calm) == (True, False)
-    assert '<code class="command">etcd-dr upgrade check --cluster prod --to 3.6</code>' in calm
+    assert "<b>inconclusive</b>" in default_card
+    assert 'class="findings"' not in default_card
+    assert '<code class="command">etcd-dr upgrade check --cluster prod --to 3.6</code>' in default_card
     assert '<span class="code">upgrade.setting_gone</span>' in page
-    assert (said["etcd"], said["running"], said["verdict"]) == ("3.6", "3.5.30", "unsound")
-    assert [finding["code"] for finding in said["findings"]] == ["upgrade.setting_gone"]
-    assert said["not_looked_at"] == [{"member": "m1", "what": "log", "reason": "it lies on its node"}]
+    assert next_version["etcd"] == "3.6"
+    assert next_version["running"] == "3.5.30"
+    assert next_version["verdict"] == "unsound"
+    assert [finding["code"] for finding in next_version["findings"]] == ["upgrade.setting_gone"]
+    assert next_version["not_looked_at"] == [{"member": "m1", "what": "log", "reason": "no access to the node"}]
 
 
-def test_it_can_only_be_read(client: PageClient) -> None:
+def test_allows_only_get_and_head(client: PageClient) -> None:
     for method in ("POST", "PUT", "DELETE", "PATCH", "OPTIONS"):
-        for answer in (client.ask(path, method=method) for path in ("/", PROD, API)):
-            assert (answer.status, set(answer.headers["allow"].split(", "))) == (405, {"GET", "HEAD"})
+        for response in (client.request(path, method=method) for path in ("/", PROD, API)):
+            assert response.status == 405
+            assert set(response.headers["allow"].split(", ")) == {"GET", "HEAD"}
 
-    head = client.ask(PROD, method="HEAD")
+    head = client.request(PROD, method="HEAD")
 
-    assert (head.status, head.body) == (200, "")
+    assert head.status == 200
+    assert head.body == ""
 
 
-def test_pages_and_ranges_of_restore_points(client: PageClient) -> None:
-    """Fifty-four points on six pages; what makes no sense is answered all the same."""
-    first, last = client.ask(PROD).body, client.ask(f"{PROD}?page=6&range=all").body
+def test_paginates_restore_points_and_tolerates_invalid_parameters(client: PageClient) -> None:
+    """The example catalog has 54 restore points, which fill six pages."""
+    first = client.request(PROD).body
+    last = client.request(f"{PROD}?page=6&range=all").body
 
-    assert ("1 of 6" in first, 'id="page-newer"' in first, 'id="page-older"' in first) == (True, False, True)
-    assert ("6 of 6" in last, 'id="page-newer"' in last, 'id="page-older"' in last) == (True, True, False)
+    assert "1 of 6" in first
+    assert 'id="page-newer"' not in first
+    assert 'id="page-older"' in first
+    assert "6 of 6" in last
+    assert 'id="page-newer"' in last
+    assert 'id="page-older"' not in last
     assert "20260805T030000Z-" in last
-    for odd in ("page=99", "page=-1", "page=x", "page=9999999999999", "range=%3Cscript%3E", "page=%D9%A3"):
-        assert client.ask(f"{PROD}?{odd}").status == 200
+    for query in ("page=99", "page=-1", "page=x", "page=9999999999999", "range=%3Cscript%3E", "page=%D9%A3"):
+        assert client.request(f"{PROD}?{query}").status == 200
 
 
-def test_assets_are_kept_for_ever_under_their_own_address(client: PageClient) -> None:
-    """A new version has a new address, so nobody sees an old style with a new page."""
-    page = client.ask("/").body
+def test_assets_are_cached_only_under_their_versioned_url(client: PageClient) -> None:
+    """A browser must not combine an old stylesheet with a new page."""
+    page = client.request("/").body
     for address in re.findall(r'(?:href|src)="(/static/[^"]+)"', page):
-        answer = client.ask(address)
-        assert answer.status == 200
-        assert "immutable" in answer.headers["cache-control"]
-        assert client.ask(address.partition("?")[0]).headers["cache-control"] == "no-cache"
+        response = client.request(address)
+        assert response.status == 200
+        assert "immutable" in response.headers["cache-control"]
+        assert client.request(address.partition("?")[0]).headers["cache-control"] == "no-cache"
 
 
-def test_base_path_is_in_every_address_whether_the_proxy_takes_it_away_or_not() -> None:
+def test_links_include_the_base_path_even_if_a_proxy_strips_it() -> None:
     with served(base_path="/etcd-dr") as client:
-        for answer in (client.ask(f"/etcd-dr{PROD}"), client.ask(PROD)):
-            addresses = re.findall(r'(?:href|src|action)="([^"#?][^"]*)"', answer.body)
+        for response in (client.request(f"/etcd-dr{PROD}"), client.request(PROD)):
+            addresses = re.findall(r'(?:href|src|action)="([^"#?][^"]*)"', response.body)
 
-            assert (answer.status, [a for a in addresses if not a.startswith("/etcd-dr/")]) == (200, [])
+            assert response.status == 200
+            assert [address for address in addresses if not address.startswith("/etcd-dr/")] == []
 
 
-def test_error_of_ours_is_told_and_ends_with_the_request() -> None:
+def test_internal_error_is_logged_and_affects_only_its_request() -> None:
     with served() as client:
         client.board.update("prod", report=replace(report_of(healthy(3), "prod"), members=(None,)))
 
-        answer, next_one = client.ask(PROD), client.ask("/static/page.css")
+        response = client.request(PROD)
+        next_response = client.request("/static/page.css")
 
-    assert (answer.status, "etcd-dr readiness" in answer.body, next_one.status) == (500, True, 200)
+    assert response.status == 500
+    assert "etcd-dr readiness" in response.body
+    assert next_response.status == 200
     assert client.events.of("page.failed")
 
 
-LEADERS = {
-    "": FakeLeadership(),
-    "this replica is the leader, term 7": FakeLeadership(
-        LeadershipMode.LEASES, held=(LeadershipStatus("prod", True, 7, "a"),)
-    ),
-    "b is the leader; this replica is on standby": FakeLeadership(
-        LeadershipMode.LEASES, held=(LeadershipStatus("prod", False, 7, "b"),)
-    ),
-    "no replica is currently the leader": FakeLeadership(LeadershipMode.LEASES),
-    "survival mode: no API. Scheduled snapshots continue": FakeLeadership(LeadershipMode.SURVIVAL, "no API"),
-}
+def test_omits_the_replicas_section_without_leader_election(client: PageClient) -> None:
+    assert "Replicas" not in client.request(PROD).body
+    assert get_json(client, "prod")["replicas"]["mode"] == LeadershipMode.SOLE.value
 
 
-def test_who_leads_is_told() -> None:
-    with served(leadership=(leadership := FakeLeadership())) as client:
-        for words, now in LEADERS.items():
-            vars(leadership).update(vars(now))
-            page = page_with(client)
+def test_replicas_section_follows_leadership_changes() -> None:
+    leadership = FakeLeadership(LeadershipMode.LEASES)
 
-            assert ("Replicas" in page, words in page) == (bool(words), True)
-            assert document(client, "prod")["replicas"]["mode"] == now.mode.value
+    def assert_page_shows(client: PageClient, text: str) -> None:
+        page = prod_page_with(client)
+        assert "Replicas" in page
+        assert text in page
+        assert get_json(client, "prod")["replicas"]["mode"] == leadership.mode.value
+
+    with served(leadership=leadership) as client:
+        leadership.held = (LeadershipStatus("prod", True, 7, "a"),)
+        assert_page_shows(client, "this replica is the leader, term 7")
+
+        leadership.held = (LeadershipStatus("prod", False, 7, "b"),)
+        assert_page_shows(client, "b is the leader; this replica is on standby")
+
+        leadership.held = ()
+        assert_page_shows(client, "no replica is currently the leader")
+
+        leadership.mode = LeadershipMode.SURVIVAL
+        leadership.unavailable_reason = "no API"
+        assert_page_shows(client, "survival mode: no API. Scheduled snapshots continue")
 
 
-def test_cluster_whose_members_are_all_silent_comes_first_with_what_to_do(client: PageClient) -> None:
-    """Whoever opens the page that night must not read "cannot tell" beside "yes, but"."""
-    one, overview = page_with(client, report=report_of(silent(busy(), "m1", "m2", "m3"), "prod")), client.ask("/").body
+def test_cluster_without_reachable_members_is_listed_first_with_a_hint(client: PageClient) -> None:
+    """A total outage must be shown as an alarm, even though the quorum status cannot be determined."""
+    page = prod_page_with(client, report=report_of(silent(busy(), "m1", "m2", "m3"), "prod"))
+    overview = client.request("/").body
 
-    told = text_of(overview.partition("<main")[2])
+    text = visible_text(overview.partition("<main")[2])
     assert re.findall(r'id="to-([a-z-]+)"', overview)[:2] == ["prod", "edge-berlin"]
     assert re.findall(r'<li class="no alarm">.*?<b>(\d+)</b>', overview) == ["1", "1"]
-    assert told.index("prod:") < told.index("crictl ps -a --name etcd") < told.index("Next snapshot")
-    assert '<p class="quorum no">' in one
-    assert one.index('<ul class="alarms"') < one.index('id="verdict"')
+    assert text.index("prod:") < text.index("crictl ps -a --name etcd") < text.index("Next snapshot")
+    assert '<p class="quorum no">' in page
+    assert page.index('<ul class="alarms"') < page.index('id="verdict"')
 
 
 @pytest.mark.parametrize(
-    ("mode", "led", "overview_role", "prod_role"),
+    ("mode", "led_clusters", "overview_role", "prod_role"),
     [
         (LeadershipMode.LEASES, {"prod", "staging"}, "leader", "leader"),
         (LeadershipMode.LEASES, {"staging"}, "leader for 1 of 2 clusters", "standby"),
@@ -493,11 +546,11 @@ def test_cluster_whose_members_are_all_silent_comes_first_with_what_to_do(client
     ],
 )
 def test_every_page_shows_the_replica_and_its_role(
-    mode: LeadershipMode, led: set[str], overview_role: str, prod_role: str
+    mode: LeadershipMode, led_clusters: set[str], overview_role: str, prod_role: str
 ) -> None:
-    held = tuple(LeadershipStatus(cluster, cluster in led) for cluster in ("prod", "staging"))
+    held = tuple(LeadershipStatus(cluster, cluster in led_clusters) for cluster in ("prod", "staging"))
 
     with served(leadership=FakeLeadership(mode, held=held, replica_name="etcd-dr-abc_0123")) as client:
-        assert f'Replica etcd-dr-abc <b class="chip">{overview_role}</b>' in client.ask("/").body
-        assert f'Replica etcd-dr-abc <b class="chip">{prod_role}</b>' in client.ask(PROD).body
-        assert document(client, "prod")["replicas"]["name"] == "etcd-dr-abc_0123"
+        assert f'Replica etcd-dr-abc <b class="chip">{overview_role}</b>' in client.request("/").body
+        assert f'Replica etcd-dr-abc <b class="chip">{prod_role}</b>' in client.request(PROD).body
+        assert get_json(client, "prod")["replicas"]["name"] == "etcd-dr-abc_0123"

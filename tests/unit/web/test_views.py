@@ -1,4 +1,4 @@
-"""How values become words, which pieces of a sentence are commands, and where restore points lie on the line."""
+"""Formatting of values and hints on the status page, and the layout of the timeline."""
 
 from __future__ import annotations
 
@@ -37,38 +37,43 @@ def test_empty_hint_has_no_parts() -> None:
     assert split_hint("", "prod") == []
 
 
-def test_what_is_not_known_is_a_dash() -> None:
+def test_unknown_values_are_shown_as_a_dash() -> None:
     """An empty cell would look like a mistake."""
-    assert (format_optional_duration(None), format_number(None)) == ("\N{EN DASH}", "\N{EN DASH}")
-    assert (format_optional_duration(timedelta(seconds=90)), format_optional_duration(90.0), format_number(0)) == (
-        "1m 30s",
-        "1m 30s",
-        "0",
-    )
+    assert format_optional_duration(None) == "\N{EN DASH}"
+    assert format_number(None) == "\N{EN DASH}"
+    assert format_optional_duration(timedelta(seconds=90)) == "1m 30s"
+    assert format_optional_duration(90.0) == "1m 30s"
+    assert format_number(0) == "0"
 
 
-def test_now_is_on_the_right_and_the_beginning_on_the_left() -> None:
-    """Half a day before now is in the middle of a day."""
+def test_timeline_runs_from_the_start_of_the_range_to_now() -> None:
     points = [snapshot(MORNING - n * 12 * HOUR) for n in (0, 1, 2)]
 
-    line = build_timeline(points, now=MORNING, range_name="24h")
+    timeline = build_timeline(points, now=MORNING, range_name="24h")
 
-    (lane,) = [lane for lane in line.lanes if lane.marks]
-    assert (lane.kind, [mark.x for mark in lane.marks]) == ("intact", [100.0, 50.0, 0.0])
+    (lane,) = [lane for lane in timeline.lanes if lane.marks]
+    assert lane.kind == "intact"
+    assert [mark.x for mark in lane.marks] == [100.0, 50.0, 0.0]
 
 
-def test_every_kind_has_its_lane() -> None:
-    """Shape and place tell what colour repeats; the three levels that count are there even when empty."""
+def test_each_verification_state_has_its_own_lane() -> None:
+    """Color must not be the only indicator. The three highest levels have a lane even if it is empty."""
     points = [snapshot(MORNING - n * HOUR, state=state) for n, state in enumerate(("damaged", "unproven", "stored"))]
 
-    line = build_timeline(points, now=MORNING, range_name="24h")
+    timeline = build_timeline(points, now=MORNING, range_name="24h")
 
-    assert [lane.kind for lane in line.lanes] == ["restorable", "consistent", "intact", "stored", "unproven", "damaged"]
-    assert [len(lane.marks) for lane in line.lanes] == [0, 0, 0, 1, 1, 1]
+    assert [lane.kind for lane in timeline.lanes] == [
+        "restorable",
+        "consistent",
+        "intact",
+        "stored",
+        "unproven",
+        "damaged",
+    ]
+    assert [len(lane.marks) for lane in timeline.lanes] == [0, 0, 0, 1, 1, 1]
 
 
-def test_the_range_is_the_shortest_that_has_enough_to_show() -> None:
-    """Hourly snapshots fill a day; daily ones a month."""
+def test_default_range_is_the_shortest_with_enough_snapshots() -> None:
     hourly = [snapshot(MORNING - n * HOUR) for n in range(100)]
     daily = [snapshot(MORNING - n * 24 * HOUR) for n in range(20)]
 
@@ -79,28 +84,29 @@ def test_the_range_is_the_shortest_that_has_enough_to_show() -> None:
 
 @pytest.mark.parametrize("range_name", RANGES)
 @pytest.mark.parametrize("count", [0, 1, 3])
-def test_ticks_are_few_and_within(range_name: str, count: int) -> None:
-    """Also for a store that is empty or has just begun, and for a clock that was off."""
+def test_timeline_has_at_most_seven_ticks_and_stays_within_bounds(range_name: str, count: int) -> None:
+    """The cases include an empty store, a new store, and a snapshot with a future timestamp."""
     points = [snapshot(MORNING + HOUR - n * HOUR) for n in range(count)]
 
-    line = build_timeline(points, now=MORNING, range_name=range_name)
+    timeline = build_timeline(points, now=MORNING, range_name=range_name)
 
-    assert len(line.ticks) <= 7
-    assert all(0 <= tick.x <= 96.1 for tick in line.ticks)
-    assert all(0 <= mark.x <= 100 for lane in line.lanes for mark in lane.marks)
+    assert len(timeline.ticks) <= 7
+    assert all(0 <= tick.x <= 96.1 for tick in timeline.ticks)
+    assert all(0 <= mark.x <= 100 for lane in timeline.lanes for mark in lane.marks)
 
 
-def test_time_that_the_log_covers_is_a_bar_with_its_gaps() -> None:
-    """A gap of a second is seen, too; what is older than the range is cut off."""
-    first, second = snapshot(MORNING - 48 * HOUR), snapshot(MORNING - 12 * HOUR)
-    ended = second.taken_at - timedelta(seconds=2)
-    log = ChangeLog.of([segment(first, until=ended), segment(second, until=MORNING)])
+def test_change_log_coverage_is_shown_as_bars_with_gaps() -> None:
+    """Very short gaps have a minimum width, and coverage before the range is clipped."""
+    first = snapshot(MORNING - 48 * HOUR)
+    second = snapshot(MORNING - 12 * HOUR)
+    gap_start = second.taken_at - timedelta(seconds=2)
+    log = ChangeLog.of([segment(first, until=gap_start), segment(second, until=MORNING)])
 
-    line = build_timeline(
+    timeline = build_timeline(
         [first, second], now=MORNING, range_name="24h", changes=changes_known(log, first, second, now=MORNING)
     )
 
-    assert [(bar.kind, bar.x, bar.width) for bar in line.bars] == [
+    assert [(bar.kind, bar.x, bar.width) for bar in timeline.bars] == [
         ("covered", 0.0, 50.0),
         ("covered", 50.0, 50.0),
         ("gap", 50.0, 1.2),
