@@ -1,8 +1,8 @@
-"""What the product reads in the log of a real member, and the means to bring that member into trouble.
+"""Helpers that make a real etcd member fail and show how etcd-dr diagnoses its log.
 
-- A member logs as its version does where nothing is set: 3.4 in plain text.
-- The doctor and a recovery see as many lines as they fetch from a node.
-- A cluster of one elects itself at once, so that it can be started again and again.
+- Members use their version's default log format, which is plain text for 3.4.
+- The diagnosis uses as many lines as `doctor` and a recovery fetch from a node.
+- Single-member clusters use a short election timeout, so that restarts are fast.
 """
 
 from __future__ import annotations
@@ -27,24 +27,26 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import EtcdError, MemberUnreachable
 from real.peers.local_cluster import EtcdBinaries, EtcdProcess, LocalCluster
 
-_STARTS = 50
-_AT_ONCE = {"heartbeat_milliseconds": 10, "election_milliseconds": 100}
+REQUEST_SECONDS = 60.0
+"""The timeout for a request to a healthy member. It allows for a stalled test machine."""
+_MAX_STARTS = 50
+FAST_ELECTION = {"heartbeat_milliseconds": 10, "election_milliseconds": 100}
 
 
 def form_cluster(
     fresh_cluster: Callable[..., LocalCluster], binaries: EtcdBinaries, *flags: str, size: int = 1, **settings: Any
 ) -> LocalCluster:
-    """Form a cluster whose members may be added and removed at once, and not only after 5 s of health."""
+    """Start a cluster that accepts membership changes immediately, instead of after 5 s of good health."""
     plain_text = ["--logger=capnslog"] if binaries.release < (3, 5) else []
-    usual = _AT_ONCE if size == 1 else {}
+    defaults = FAST_ELECTION if size == 1 else {}
     return fresh_cluster(
-        size=size, flags=("--strict-reconfig-check=false", *plain_text, *flags), **{**usual, **settings}
+        size=size, flags=("--strict-reconfig-check=false", *plain_text, *flags), **{**defaults, **settings}
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
-    """What a log tells: the doctor's codes, the first one first, and what a recovery makes of it."""
+class LogDiagnosis:
+    """The finding codes that `doctor` derives from a log, in order, and the conclusions that a recovery draws."""
 
     codes: tuple[str, ...] = ()
     cause: Cause = Cause.NONE
@@ -52,10 +54,10 @@ class Reading:
     is_removed: bool = False
 
 
-def read(member: EtcdProcess) -> Reading:
+def diagnose_log(member: EtcdProcess) -> LogDiagnosis:
     findings = analyze_log(member.log_tail(lines=LOG_LINES).splitlines())
     cause = find_cause(findings)
-    return Reading(
+    return LogDiagnosis(
         doctor_codes(member),
         cause=cause.cause if cause is not None else Cause.NONE,
         is_damage=find_damage(findings) is not None,
@@ -64,19 +66,19 @@ def read(member: EtcdProcess) -> Reading:
 
 
 def doctor_codes(member: EtcdProcess) -> tuple[str, ...]:
-    """Return the codes of the findings that the doctor has from this log alone, but for what a busy machine is to blame."""
+    """Return the finding codes for the member's log, except `log.slow_disk`, which a busy test machine can cause."""
     return tuple(code for code in _all_codes(member) if code != "log.slow_disk")
 
 
 def _all_codes(member: EtcdProcess) -> tuple[str, ...]:
     log = member.log_tail(lines=LOG_LINES).splitlines()
     host = NodeReport(member.name, log_tail=tuple(log), is_running=member.is_running)
-    found = evaluate(HostsObservation(datetime.now(UTC), platform="systemd", nodes=(host,)))
-    return tuple(finding.code for finding in found if finding.code.startswith("log."))
+    findings = evaluate(HostsObservation(datetime.now(UTC), platform="systemd", nodes=(host,)))
+    return tuple(finding.code for finding in findings if finding.code.startswith("log."))
 
 
-def wait_until_read(member: EtcdProcess, code: str) -> None:
-    """Return once the doctor finds this code in the log of a member that runs."""
+def wait_for_log_finding(member: EtcdProcess, code: str) -> None:
+    """Wait until the log of a running member produces this finding."""
     member.wait_until(lambda: code in _all_codes(member), deadline_seconds=60)
 
 
@@ -85,32 +87,32 @@ def wait_until_ended(member: EtcdProcess) -> None:
         member.wait_until(lambda: False, deadline_seconds=60)
 
 
-def start_in_vain(member: EtcdProcess, **changes: Any) -> Reading:
-    """Start a member with changed settings, wait until it gives up, and undo the changes."""
+def start_and_expect_exit(member: EtcdProcess, **changes: Any) -> LogDiagnosis:
+    """Start a member with temporarily changed settings, wait until it exits, and diagnose its log."""
     member.kill()
-    sound = member.settings
-    member.settings = replace(sound, **changes)
+    original = member.settings
+    member.settings = replace(original, **changes)
     try:
         member.start()
         wait_until_ended(member)
     finally:
-        member.settings = sound
-    return read(member)
+        member.settings = original
+    return diagnose_log(member)
 
 
-def start_well(member: EtcdProcess) -> None:
-    """Start a member after its trouble is over, and see that nothing of it is told any more."""
+def assert_starts_cleanly(member: EtcdProcess) -> None:
+    """Start a member after its fault is fixed, and assert that the earlier errors in its log are no longer reported."""
     start_until_healthy(member)
-    reading = read(member)
-    assert reading == Reading(), (reading, member.log_tail())
+    diagnosis = diagnose_log(member)
+    assert diagnosis == LogDiagnosis(), (diagnosis, member.log_tail())
 
 
 def start_until_healthy(member: EtcdProcess) -> None:
-    """Start a member, and again where it ends, as its node does.
+    """Start a member and restart it whenever it exits, as a service manager would.
 
-    One that joins gives the others a second to answer, which a busy machine may need for more than that.
+    A joining member exits if its peers do not respond within one second, which can happen on a busy machine.
     """
-    for _ in range(_STARTS):
+    for _ in range(_MAX_STARTS):
         member.start()
         with contextlib.suppress(MemberUnreachable):
             return member.wait_until_healthy()
@@ -118,23 +120,23 @@ def start_until_healthy(member: EtcdProcess) -> None:
 
 
 @contextlib.contextmanager
-def started_by(member: EtcdProcess, *command: str) -> Iterator[None]:
-    """Let another program start this member, such as `prlimit --as=…`."""
-    own = member.binaries
+def wrapped_with(member: EtcdProcess, *command: str) -> Iterator[None]:
+    """Start the member through a wrapper command, such as `prlimit --as=…`."""
+    original = member.binaries
     directory = member.log.with_suffix(".started-by")
     directory.mkdir(exist_ok=True)
     script = directory / "etcd"
-    script.write_text(f'#!/bin/sh\nexec {shlex.join([*command, str(own.etcd)])} "$@"\n')
+    script.write_text(f'#!/bin/sh\nexec {shlex.join([*command, str(original.etcd)])} "$@"\n')
     script.chmod(0o700)
-    member.binaries = replace(own, etcd=script)
+    member.binaries = replace(original, etcd=script)
     try:
         yield
     finally:
-        member.binaries = own
+        member.binaries = original
 
 
 def new_member(cluster: LocalCluster, name: str) -> EtcdProcess:
-    """Add a learner to the cluster's list, and return it before its first start."""
+    """Add a learner to the member list, and return it without starting it."""
     first = cluster.members[0]
     [client_port, peer_port] = free_ports(2)
     settings = replace(
@@ -146,36 +148,40 @@ def new_member(cluster: LocalCluster, name: str) -> EtcdProcess:
         joins_existing=True,
     )
     settings = replace(settings, initial_cluster={**settings.initial_cluster, name: settings.peer_url})
-    with cluster.gateway() as gateway:
+    with first.gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
         gateway.call("/v3/cluster/member/add", {"peerURLs": [settings.peer_url], "isLearner": True})
     log = cluster.directory / f"{name}.log"
     member = EtcdProcess(settings, binaries=first.binaries, log=log, client_tls=cluster.client_tls)
     member.is_learner = True
-    cluster.members.append(member)  # which ends it with the others
+    cluster.members.append(member)  # The cluster stops it during teardown.
     return member
 
 
 def change_member(cluster: LocalCluster, verb: Literal["promote", "remove"], member: EtcdProcess) -> None:
-    """Promote or remove a member, which etcd refuses until it has caught up, or all are connected for 5 s.
+    """Promote or remove a member.
 
-    An election may cut the answer off: the list of members tells whether it is done.
+    etcd rejects the request until the learner has caught up, or until all members have been connected for 5 s. The
+    response can be lost in an election, so success is determined from the member list.
     """
 
-    def is_done() -> bool:
-        listed = gateway.call_through("/v3/cluster/member/list", {})["members"]
-        found = [each for each in listed if member.settings.peer_url in each["peerURLs"]]
-        if not found or (verb == "promote" and not found[0].get("isLearner")):
+    def is_applied() -> bool:
+        members = gateway.call_through("/v3/cluster/member/list", {})["members"]
+        matches = [entry for entry in members if member.settings.peer_url in entry["peerURLs"]]
+        if not matches or (verb == "promote" and not matches[0].get("isLearner")):
             return True
         with contextlib.suppress(EtcdError):
-            gateway.call(f"/v3/cluster/member/{verb}", {"ID": found[0]["ID"]})
+            gateway.call(f"/v3/cluster/member/{verb}", {"ID": matches[0]["ID"]})
         return False
 
     with cluster.gateway() as gateway:
-        cluster.members[0].wait_until(is_done, deadline_seconds=60)
+        cluster.members[0].wait_until(is_applied, deadline_seconds=60)
 
 
 class SmallDisk:
-    """A disk of its own for a member's data, which only processes that `enter` starts see. It ends with this process."""
+    """A tmpfs over a member's data directory, visible only to commands that are prefixed with `enter`.
+
+    The mount does not outlive the test process.
+    """
 
     def __init__(self, data_dir: Path, *, megabytes: int) -> None:
         self._data_dir = data_dir
@@ -193,10 +199,10 @@ class SmallDisk:
             text=True,
         )
         assert self._holder.stdout is not None
-        said = self._holder.stdout.readline().strip()
-        if said != "ready":
+        output = self._holder.stdout.readline().strip()
+        if output != "ready":
             self.close()
-            pytest.skip(f"a disk of its own needs root and a mount namespace: {said}")
+            pytest.skip(f"mounting a tmpfs requires root and a mount namespace: {output}")
 
     def __enter__(self) -> SmallDisk:
         return self
@@ -205,26 +211,26 @@ class SmallDisk:
         self.close()
 
     def close(self) -> None:
-        self._holder.communicate()  # it ends with its input
+        self._holder.communicate()  # `cat` exits when its input is closed.
 
     @property
     def enter(self) -> tuple[str, ...]:
         return ("nsenter", f"--mount=/proc/{self._holder.pid}/ns/mnt")
 
     def fill(self) -> None:
-        """Write a file beside the member's own until no byte is left."""
+        """Fill the disk with an unrelated file."""
         with self._filler.open("wb", buffering=0) as filler, contextlib.suppress(OSError):
             while True:
                 filler.write(bytes(1 << 20))
 
-    def make_room(self) -> None:
+    def free_space(self) -> None:
         self._filler.unlink()
 
     def remount(self, access: Literal["ro", "rw"]) -> None:
-        """Let nothing be written any more, as the kernel does after errors, or let it again."""
+        """Remount the disk read-only, as the kernel does after I/O errors, or read-write."""
         command = [*self.enter, "mount", "-o", f"remount,bind,{access}", str(self._data_dir)]
         subprocess.run(command, check=True, capture_output=True)
 
     @property
     def _filler(self) -> Path:
-        return Path(f"/proc/{self._holder.pid}/root{self._data_dir}") / "of-another-program"
+        return Path(f"/proc/{self._holder.pid}/root{self._data_dir}") / "filler"

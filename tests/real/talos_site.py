@@ -1,4 +1,4 @@
-"""A Talos double, a configuration for it, and the program: what the stories on Talos share."""
+"""Runs etcd-dr commands against the Talos API simulator."""
 
 from __future__ import annotations
 
@@ -21,14 +21,20 @@ from real.peers.talos import Machine, TalosDouble
 from real.peers.talos.roles import ETCD_BACKUP, READER
 from real.slow_machine import PATIENT
 
-TREASURE = b"treasure"
-MakeDouble = Callable[..., TalosDouble]
+SAVED_VALUE = b"saved value"
+REQUEST_TIMEOUT = PATIENT["timeout"]
+"""Long enough for a stalled test machine. A longer timeout would slow down the tests in which etcd is down."""
+LONG_TIMEOUT_FLAG = f"--command-timeout={REQUEST_TIMEOUT}"
+StartSimulator = Callable[..., TalosDouble]
 Findings = dict[str, dict[str, Any]]
 
 
 @dataclass
 class Site:
-    """`cluster` overrides the cluster's section of the configuration; `tools` is where etcd's programs are looked for."""
+    """A simulator and an etcd-dr configuration for it. Call the harness to run a command with that configuration.
+
+    `cluster` overrides keys in the cluster section. `tools` is the directory that contains the etcd binaries.
+    """
 
     double: TalosDouble
     directory: Path
@@ -41,14 +47,18 @@ class Site:
             "name": "prod",
             "store": "here",
             "health": PATIENT,
-            "talos": {"config_file": str(config), "nodes": list(self.double.addresses)},
+            "talos": {
+                "config_file": str(config),
+                "nodes": list(self.double.addresses),
+                "request_timeout": REQUEST_TIMEOUT,
+            },
         } | self.cluster
         self.tools = self.tools or Path(self.double.settings.binaries.etcdutl or "").parent
         self.cli = CommandLine(self.directory)
 
     @property
     def settings(self) -> dict[str, Any]:
-        """The configuration, as it is written for each command."""
+        """The configuration, which is written to a file before each command."""
         return {
             "clusters": [self.cluster],
             "stores": [{"name": "here", "directory": {"path": str(self.directory / "store")}}],
@@ -58,120 +68,131 @@ class Site:
             "tools": {"directories": [str(self.tools)]},
         }
 
-    def __call__(self, *words: object, stdin: str | None = None) -> Done:
+    def __call__(self, *arguments: object, stdin: str | None = None) -> Done:
         (self.directory / "etcd-dr.yaml").write_text(yaml.safe_dump(self.settings))
-        return self.cli(*words, "--config", self.directory / "etcd-dr.yaml", stdin=stdin)
+        return self.cli(*arguments, "--config", self.directory / "etcd-dr.yaml", stdin=stdin)
 
-    def by_flags(self, *words: object, role: str = ETCD_BACKUP, **made: Any) -> Done:
-        """Run a command with nothing but a talosconfig of this role, and without encryption."""
-        config = self.double.talosconfig("flags", roles=(role,), **made)
-        plain = {"ETCD_DR_ENCRYPTION__ENABLED": "false"}
+    def run_with_flags(self, *arguments: object, role: str = ETCD_BACKUP, **talosconfig_options: Any) -> Done:
+        """Run a command without a configuration file or encryption, using a talosconfig for `role`."""
+        config = self.double.talosconfig("flags", roles=(role,), **talosconfig_options)
+        environment = {"ETCD_DR_ENCRYPTION__ENABLED": "false"}
         (self.directory / "etcd-dr.yaml").unlink(missing_ok=True)
-        return self.cli(*words, "--talosconfig", config, "-o", "json", environment=plain)
+        return self.cli(*arguments, "--talosconfig", config, "-o", "json", environment=environment)
 
-    def act_as(self, *roles: str, **made: Any) -> None:
-        self.cluster["talos"]["config_file"] = str(self.double.talosconfig("recovery", roles=roles, **made))
+    def use_roles(self, *roles: str, **talosconfig_options: Any) -> None:
+        self.cluster["talos"]["config_file"] = str(
+            self.double.talosconfig("recovery", roles=roles, **talosconfig_options)
+        )
 
     def add_etcd(self) -> None:
-        """Configure etcd's own certificates beside Talos."""
+        """Configure direct access to etcd in addition to the Talos API."""
         tls = self.double.etcd_tls
         files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
-        self.cluster["etcd"] = {"endpoints": self.double.etcd_endpoints, **files}
+        timeouts = {"dial_timeout": REQUEST_TIMEOUT, "request_timeout": REQUEST_TIMEOUT}
+        self.cluster["etcd"] = {"endpoints": self.double.etcd_endpoints, **files, **timeouts}
 
     @contextmanager
     def operator(self, **cluster: object) -> Iterator[OperatorUnderTest]:
-        """Run the operator meanwhile, with these settings of the cluster."""
-        place = self.directory / "operator"
-        place.mkdir()
-        own = {"scratch_dir": str(place), "operator": {"listen": "127.0.0.1:0"}, "page": {"enabled": False}}
-        operator = OperatorUnderTest(place, {**self.settings, "clusters": [self.cluster | cluster], **own})
+        """Run the operator with these additional cluster settings."""
+        directory = self.directory / "operator"
+        directory.mkdir()
+        overrides = {"scratch_dir": str(directory), "operator": {"listen": "127.0.0.1:0"}, "page": {"enabled": False}}
+        operator = OperatorUnderTest(directory, {**self.settings, "clusters": [self.cluster | cluster], **overrides})
         try:
             yield operator
         finally:
             operator.stop()
 
-    def doctor(self, *words: object, role: str = READER, timeout: str = "20s", **made: Any) -> Findings:
-        """Return the findings of one look by their codes; `diagnosis` is its document."""
-        done = self.by_flags(
-            "doctor", "--timeout", timeout, *words, role=role, **{"nodes": self.double.addresses} | made
+    def doctor(
+        self, *arguments: object, role: str = READER, timeout: str = "20s", **talosconfig_options: Any
+    ) -> Findings:
+        """Run `doctor` and return its findings by code. The full JSON output is stored in `diagnosis`."""
+        result = self.run_with_flags(
+            "doctor",
+            "--timeout",
+            timeout,
+            *arguments,
+            role=role,
+            **{"nodes": self.double.addresses} | talosconfig_options,
         )
-        assert done.out, done.err
-        self.diagnosis = done.document
-        found = {each["code"]: each for each in reversed(self.diagnosis["findings"]) if "same_as" not in each}
-        found.pop("member.slow", None)  # which they are with this machine
-        assert done.status == self.diagnosis["exit_status"]
-        assert found.keys() <= finding_codes(TalosObservation, ClusterCheck).keys()
-        return found
+        assert result.out, result.err
+        self.diagnosis = result.document
+        findings = {
+            finding["code"]: finding for finding in reversed(self.diagnosis["findings"]) if "same_as" not in finding
+        }
+        findings.pop("member.slow", None)  # Depends on the load of the test machine.
+        assert result.status == self.diagnosis["exit_status"]
+        assert findings.keys() <= finding_codes(TalosObservation, ClusterCheck).keys()
+        return findings
 
-    def finding(self, *codes: str, says: str = "") -> dict[str, Any]:
-        """Return the first of these findings, out of a look that found them all and a next step that says this."""
+    def wait_for_finding(self, *codes: str, hint: str = "") -> dict[str, Any]:
+        """Wait until `doctor` reports all `codes`, and return the first, whose next step must contain `hint`."""
 
-        def is_so(found: Findings) -> bool:
-            return set(codes) <= set(found) and says in found[codes[0]]["next_step"]
+        def is_reported(findings: Findings) -> bool:
+            return set(codes) <= set(findings) and hint in findings[codes[0]]["next_step"]
 
-        found = settled(lambda: self.doctor(timeout="8s"), is_so)
-        assert is_so(found), found
-        return found[codes[0]]
+        findings = settled(lambda: self.doctor(timeout="8s"), is_reported)
+        assert is_reported(findings), findings
+        return findings[codes[0]]
 
-    def crash(self, machine: Machine, last_words: str) -> None:
-        """Let etcd end again and again."""
-        machine.faults.etcd_crashes_with = last_words
+    def crash(self, machine: Machine, log_line: str) -> None:
+        """Put etcd into a crash loop."""
+        machine.faults.etcd_crashes_with = log_line
         self.double.kill_etcd(machine)
-        self.double.wait_for_event(machine, last_words)
+        self.double.wait_for_event(machine, log_line)
 
     def save(self) -> None:
-        """Write a key, and take a snapshot that has it."""
-        self.double.put(b"/kept", TREASURE)
-        done = self("snapshot", "save")
-        assert done.status == 0, done.err
+        """Write a key and save a snapshot that contains it."""
+        self.double.put(b"/kept", SAVED_VALUE)
+        result = self("snapshot", "save")
+        assert result.status == 0, result.err
 
     def lose(self, *machines: Machine) -> None:
-        """Empty these machines' disks, all of them where none is named, and wait until their etcd waits."""
+        """Wipe these machines, or all by default, and wait until their etcd services are waiting to join."""
         lost = machines or tuple(self.double.machines)
         for machine in lost:
-            self.double.switch_off(machine)  # or the first one joins again through the last one
+            self.double.switch_off(machine)  # Otherwise a wiped node could rejoin through a running one.
         for machine in lost:
             self.double.lose_data(machine)
         for machine in lost:
             self.double.wait_for_state(machine, "Preparing")
 
-    def plan(self, *words: object) -> dict[str, Any]:
-        """Make a plan, keep it as plan.json, and return it."""
-        done = self("recover", "plan", "-o", "json", *words)
-        assert done.status == 0, done.err
-        self.plan_file.write_text(done.out)
-        return dict(json.loads(done.out))
+    def plan(self, *arguments: object) -> dict[str, Any]:
+        """Create a recovery plan, write it to `plan_file`, and return it."""
+        result = self("recover", "plan", "-o", "json", *arguments)
+        assert result.status == 0, result.err
+        self.plan_file.write_text(result.out)
+        return dict(json.loads(result.out))
 
     def run(self) -> Done:
-        """Carry out the plan that was made last."""
+        """Run the most recent plan."""
         return self("recover", "run", "--plan", self.plan_file, "--yes", "-o", "json")
 
-    def resume(self, *words: object) -> Done:
-        return self("recover", "resume", "-o", "json", *words)
+    def resume(self, *arguments: object) -> Done:
+        return self("recover", "resume", "-o", "json", *arguments)
 
     @property
     def plan_file(self) -> Path:
         return self.directory / "plan.json"
 
-    def has_begun(self, kind: str) -> bool:
-        """Whether the journal of a recovery says that a step of this kind was begun."""
+    def has_started_step(self, kind: str) -> bool:
+        """Return whether the recovery journal shows that a step of this kind has started."""
         entries = self.directory.glob("store/v1/prod/recoveries/*/journal/*.json")
         return any(f"-{kind}-" in text or f'-{kind}"' in text for text in (path.read_text() for path in entries))
 
     def has_the_treasure(self) -> bool:
-        """Whether every machine has what was saved, and votes."""
-        found = [self.double.get(b"/kept", machine=machine) for machine in self.double.control_planes]
+        """Return whether every control-plane node is a voter and has the saved key."""
+        values = [self.double.get(b"/kept", machine=machine) for machine in self.double.control_planes]
         members = self.double.members()
-        is_whole = len(members) == len(self.double.control_planes) and not any(m.isLearner for m in members)
-        return is_whole and set(found) == {TREASURE}
+        all_vote = len(members) == len(self.double.control_planes) and not any(member.isLearner for member in members)
+        return all_vote and set(values) == {SAVED_VALUE}
 
 
-def kinds(plan: dict[str, Any]) -> list[str]:
+def step_kinds(plan: dict[str, Any]) -> list[str]:
     """Return the kinds of a plan's steps, in order."""
     return [step["kind"] for step in plan["steps"]]
 
 
-def verification(done: Done) -> dict[str, Any]:
-    """Return what the verification found out, from the outcome of a run."""
-    found: dict[str, Any] = done.document["report"]["verification"]
-    return found
+def verification(result: Done) -> dict[str, Any]:
+    """Return the verification section of a recovery report."""
+    return dict(result.document["report"]["verification"])

@@ -1,4 +1,4 @@
-"""Health of real clusters whose members die, stand still, run full, or were never there, and whose certificates end."""
+"""Health checks of real clusters with failed, paused or unstarted members, full databases and expired certificates."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from fakes.etcd_section import etcd_section
 from fakes.events import RecordingEvents
 from fakes.until import settled, until
 from real.full_database import has_room
-from real.member_log import start_in_vain
+from real.member_log import REQUEST_SECONDS, start_and_expect_exit
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.peers.talos import TalosDouble
@@ -37,187 +37,256 @@ from real.recovering_nodes import Nodes
 from real.talos_site import Site
 
 FormCluster = Callable[..., LocalCluster]
-ONE_SILENT = {"quorum.no_tolerance", "member.unreachable"}
+ONE_MEMBER_DOWN = {"quorum.no_tolerance", "member.unreachable"}
 
 
-def watch(cluster: LocalCluster, *endpoints: str, asks_unconfigured: bool = True) -> HealthMonitor:
-    """Return a watch over a local cluster as the operator would have it."""
-    access, clock = etcd_section(endpoints or cluster.endpoints, cluster.client_tls), SystemClock()
-    ports = GrpcEtcdConnector(access, clock=clock), HttpMemberProbe(access, clock=clock)
-    observer = ClusterObserver(*ports, clock=clock, options=ObserveOptions(probe_unconfigured=asks_unconfigured))
+def make_monitor(
+    cluster: LocalCluster, *endpoints: str, probe_unconfigured: bool = True, timeout_seconds: float = 15.0
+) -> HealthMonitor:
+    """Return a monitor like the operator's. The default timeout allows for a stalled test machine."""
+    section = etcd_section(
+        endpoints or cluster.endpoints, cluster.client_tls, dial_timeout=timedelta(seconds=timeout_seconds)
+    )
+    clock = SystemClock()
+    options = ObserveOptions(deadline_seconds=timeout_seconds, probe_unconfigured=probe_unconfigured)
+    observer = ClusterObserver(
+        GrpcEtcdConnector(section, clock=clock), HttpMemberProbe(section, clock=clock), clock=clock, options=options
+    )
     return HealthMonitor(cluster="local", observer=observer, events=RecordingEvents())
 
 
-def serious(report: HealthReport) -> set[str]:
-    """Return the codes that call for an action; versions, elections and a test machine that is slow do not."""
+def actionable_codes(report: HealthReport) -> set[str]:
+    """Return the codes of warnings and critical findings, except those that a slow test machine can cause."""
     slow = ("disk.", "member.slow", "peer.slow", "leader.changes", "proposals.")
-    return {f.code for f in report.findings if f.severity.rank > Severity.INFO.rank and not f.code.startswith(slow)}
+    return {
+        finding.code
+        for finding in report.findings
+        if finding.severity.rank > Severity.INFO.rank and not finding.code.startswith(slow)
+    }
 
 
-def silences(report: HealthReport) -> set[object]:
-    """Return why members and endpoints do not answer."""
-    return {f.evidence["error_code"] for f in report.findings if f.code.endswith(".unreachable")}
+def connection_errors(report: HealthReport) -> set[object]:
+    """Return the error codes of the unreachable members and endpoints."""
+    return {finding.evidence["error_code"] for finding in report.findings if finding.code.endswith(".unreachable")}
 
 
 @pytest.mark.every_etcd
-def test_three_members_stand_still_die_and_return(fresh_cluster: FormCluster) -> None:
-    """One URL is enough to see everybody. With all dead, it cannot be told from a broken network."""
+def test_reports_quorum_as_members_pause_fail_and_restart(fresh_cluster: FormCluster) -> None:
+    """One endpoint is enough to discover all members. A total outage is indistinguishable from a network failure."""
     cluster = fresh_cluster()
-    (_, second, third), subject = cluster.members, watch(cluster)
+    _, second, third = cluster.members
 
-    sound = until(watch(cluster, cluster.endpoints[0]).run_round, lambda r: r.quorum.tolerance == 1)
-    assert (sound.quorum.verdict, sound.quorum.voters) == (QuorumVerdict.HELD, 3)
-    sound = until(subject.run_round, lambda r: not serious(r))
-    assert sorted(m.role for m in sound.members) == [MemberRole.FOLLOWER, MemberRole.FOLLOWER, MemberRole.LEADER]
-    assert all(m.db_quota_bytes for m in sound.members)
-    assert {c.role.value for c in sound.certificates} == {"server", "peer", "client", "ca"}
+    healthy = until(make_monitor(cluster, cluster.endpoints[0]).run_round, lambda report: report.quorum.tolerance == 1)
+    assert healthy.quorum.verdict == QuorumVerdict.HELD
+    assert healthy.quorum.voters == 3
+    healthy = until(make_monitor(cluster).run_round, lambda report: not actionable_codes(report))
+    assert sorted(member.role for member in healthy.members) == [
+        MemberRole.FOLLOWER,
+        MemberRole.FOLLOWER,
+        MemberRole.LEADER,
+    ]
+    assert all(member.db_quota_bytes for member in healthy.members)
+    assert {certificate.role.value for certificate in healthy.certificates} == {"server", "peer", "client", "ca"}
 
+    # Each check of a paused member takes the full timeout. A short one is safe, because the test polls for each state.
+    monitor = make_monitor(cluster, timeout_seconds=3.0)
+    until(monitor.run_round, lambda report: not actionable_codes(report))
     third.pause()
-    paused = until(subject.run_round, lambda r: r.quorum.tolerance == 0 and len(r.by_code("member.unreachable")) == 1)
-    assert (paused.by_code("member.unreachable")[0].member, silences(paused)) == ("m3", {"etcd.timeout"})
+    paused = until(
+        monitor.run_round,
+        lambda report: report.quorum.tolerance == 0 and len(report.by_code("member.unreachable")) == 1,
+    )
+    assert paused.by_code("member.unreachable")[0].member == "m3"
+    assert connection_errors(paused) == {"etcd.timeout"}
 
     third.kill()
     second.kill()
-    lost = until(subject.run_round, lambda r: serious(r) >= {"quorum.lost", "leader.none", "member.unreachable"})
+    lost = until(
+        monitor.run_round,
+        lambda report: actionable_codes(report) >= {"quorum.lost", "leader.none", "member.unreachable"},
+    )
     assert lost.exit_status == 2
 
     second.start()
-    back = until(subject.run_round, lambda r: serious(r) == ONE_SILENT)
-    assert (back.quorum.verdict, silences(back)) == (QuorumVerdict.HELD_WITHOUT_TOLERANCE, {"etcd.unreachable"})
+    recovered = until(
+        monitor.run_round,
+        lambda report: (
+            actionable_codes(report) == ONE_MEMBER_DOWN and connection_errors(report) == {"etcd.unreachable"}
+        ),
+    )
+    assert recovered.quorum.verdict is QuorumVerdict.HELD_WITHOUT_TOLERANCE
 
     cluster.kill()
-    gone = watch(cluster).run_round()
-    assert (gone.quorum.verdict, gone.exit_status) == (QuorumVerdict.CANNOT_TELL, 3)
+    all_down = make_monitor(cluster).run_round()
+    assert all_down.quorum.verdict == QuorumVerdict.CANNOT_TELL
+    assert all_down.exit_status == 3
 
 
-def test_member_dies_behind_a_balancer_and_comes_back_empty_as_a_cluster_of_its_own(fresh_cluster: FormCluster) -> None:
-    """One address answers whichever member a connection leads to."""
+def test_detects_a_load_balancer_and_a_wiped_member_that_forms_a_new_cluster(fresh_cluster: FormCluster) -> None:
+    """Each connection through the load balancer can reach a different member."""
     cluster = fresh_cluster()
     lost = cluster.member("m2")
     with Balancer(*(member.settings.client_port for member in cluster.members)) as balancer:
-        subject = watch(cluster, f"https://{balancer.address}", asks_unconfigured=False)
-        assert subject.run_round().by_code("endpoint.balanced")
+        monitor = make_monitor(cluster, f"https://{balancer.address}", probe_unconfigured=False)
+        assert monitor.run_round().by_code("endpoint.balanced")
         lost.wipe()
-        assert all(any(member.is_reachable for member in subject.run_round().members) for _ in range(6))
+        assert all(any(member.is_reachable for member in monitor.run_round().members) for _ in range(6))
 
     lost.settings = replace(lost.settings, initial_cluster={lost.name: lost.settings.peer_url}, cluster_token="another")
     lost.start()
 
     report = until(
-        watch(cluster).run_round,
-        lambda r: serious(r) >= {"cluster.several_ids", "endpoint.foreign", "quorum.no_tolerance"},
+        make_monitor(cluster).run_round,
+        lambda report: actionable_codes(report) >= {"cluster.several_ids", "endpoint.foreign", "quorum.no_tolerance"},
     )
     assert report.by_code("endpoint.foreign")[0].member == lost.endpoint
 
 
-def test_full_database_raises_its_alarm_and_the_pasted_commands_make_room_that_lasts(
+def test_commands_in_the_nospace_hint_make_a_full_database_writable(
     fresh_cluster: FormCluster, stock_tools: StockTools
 ) -> None:
     cluster = fresh_cluster(quota_bytes=16 << 20)
-    tls, value = cluster.client_tls, bytes(500_000)
-    with cluster.gateway() as gateway:
+    tls = cluster.client_tls
+    value = bytes(500_000)
+    with cluster.members[0].gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
         while has_room(gateway, b"/same", value):
             pass
-        full = until(watch(cluster).run_round, lambda r: serious(r) >= {"alarm.nospace", "db.near_quota"})
-        alarm, options = full.by_code("alarm.nospace")[0], f"--cacert={tls.ca} --cert={tls.certificate} --key={tls.key}"
-        pasted = hint_commands(HintCompleter(etcdctl_flags=options).complete(alarm.next_step))
+        full = until(
+            make_monitor(cluster).run_round,
+            lambda report: actionable_codes(report) >= {"alarm.nospace", "db.near_quota"},
+        )
+        alarm = full.by_code("alarm.nospace")[0]
+        options = f"--cacert={tls.ca} --cert={tls.certificate} --key={tls.key} --dial-timeout=60s --command-timeout=60s"
+        commands = hint_commands(HintCompleter(etcdctl_flags=options).complete(alarm.next_step))
 
         environment = {"PATH": f"{stock_tools.binaries.etcdctl.parent}:/usr/bin:/bin", "ETCDCTL_API": "3"}
-        for command in pasted[1:]:
+        for command in commands[1:]:
             subprocess.run(["sh", "-c", command], env=environment, check=True)
 
-        assert next(m for m in full.members if m.label == alarm.member).alarms == ("NOSPACE",)
-        assert len(pasted) == 1 + 1 + 3 + 1
+        assert next(member for member in full.members if member.label == alarm.member).alarms == ("NOSPACE",)
+        assert len(commands) == 1 + 1 + 3 + 1
         assert all(has_room(gateway, b"/same", value) for _ in range(10))
 
 
-def test_learner_does_not_vote_and_a_voter_that_never_started_raises_what_is_needed(fresh_cluster: FormCluster) -> None:
+def test_quorum_counts_an_unstarted_voter_but_not_a_learner(fresh_cluster: FormCluster) -> None:
     cluster = fresh_cluster(flags=("--strict-reconfig-check=false",))
     cluster.add_learner()
 
-    learning = until(watch(cluster).run_round, lambda r: r.by_code("member.learner") and r.quorum.voters)
-    with cluster.gateway() as gateway:
+    with_learner = until(
+        make_monitor(cluster).run_round, lambda report: report.by_code("member.learner") and report.quorum.voters
+    )
+    with cluster.members[0].gateway(timeout_seconds=REQUEST_SECONDS) as gateway:
         gateway.call("/v3/cluster/member/add", {"peerURLs": [f"https://127.0.0.1:{free_ports(1)[0]}"]})
-    waiting = until(watch(cluster).run_round, lambda r: r.by_code("member.never_started") and r.quorum.tolerance == 0)
+    with_unstarted = until(
+        make_monitor(cluster).run_round,
+        lambda report: report.by_code("member.never_started") and report.quorum.tolerance == 0,
+    )
 
-    assert ([f.member for f in learning.by_code("member.learner")], learning.quorum.voters) == (["learner"], 3)
-    assert "access.denied" not in serious(learning)
-    assert (waiting.quorum.voters, waiting.quorum.needed) == (4, 3)
-    assert {MemberRole.LEARNER, MemberRole.NOT_STARTED} <= {m.role for m in waiting.members}
+    assert [finding.member for finding in with_learner.by_code("member.learner")] == ["learner"]
+    assert with_learner.quorum.voters == 3
+    assert "access.denied" not in actionable_codes(with_learner)
+    assert with_unstarted.quorum.voters == 4
+    assert with_unstarted.quorum.needed == 3
+    assert {MemberRole.LEARNER, MemberRole.NOT_STARTED} <= {member.role for member in with_unstarted.members}
 
 
-def test_pages_are_found_where_the_members_process_says(fresh_cluster: FormCluster) -> None:
-    """k3s and RKE2 serve none at the client URL, and /metrics on the member's own machine alone."""
+def test_discovers_the_metrics_url_from_the_etcd_process(fresh_cluster: FormCluster) -> None:
+    """k3s and RKE2 serve no HTTP at the client URL, and serve /metrics only on localhost."""
     cluster = fresh_cluster(size=1)
-    [member], (pages, metrics) = cluster.members, free_ports(2)
-    urls = f"--listen-client-http-urls=https://127.0.0.1:{pages}", f"--listen-metrics-urls=http://127.0.0.1:{metrics}"
+    [member] = cluster.members
+    http_port, metrics_port = free_ports(2)
+    urls = (
+        f"--listen-client-http-urls=https://127.0.0.1:{http_port}",
+        f"--listen-metrics-urls=http://127.0.0.1:{metrics_port}",
+    )
     member.stop()
     member.settings = replace(member.settings, flags=(*member.settings.flags, *urls))
     member.start()
 
-    report = until(watch(cluster).run_round, lambda r: r.members[0].is_reachable and r.quorum.verdict.has_quorum)
+    report = until(
+        make_monitor(cluster).run_round,
+        lambda report: report.members[0].is_reachable and report.quorum.verdict.has_quorum,
+    )
 
     assert report.members[0].db_quota_bytes
     assert report.members[0].certificate_not_after
     assert not report.by_code("metrics.unread")
 
 
-def test_certificates_that_end_are_told_by_their_role_also_where_nobody_answers_for_them(
+def test_reports_expired_certificates_by_role_even_if_the_handshake_fails(
     fresh_cluster: FormCluster,
 ) -> None:
-    """etcd reads them anew by itself. That of a peer shows nowhere else until one has to reconnect."""
-    cluster, now = fresh_cluster(size=1, certificates_valid_for=timedelta(days=730)), datetime.now(UTC)
+    """etcd reloads certificates automatically. An expired peer certificate has no symptoms until a peer reconnects."""
+    cluster = fresh_cluster(size=1, certificates_valid_for=timedelta(days=730))
+    now = datetime.now(UTC)
 
-    def ending(role: str, *, days: float, code: str = "certificate.expired") -> HealthReport:
+    def check_with_expiry(role: str, *, days: float, code: str = "certificate.expired") -> HealthReport:
         issue = partial(cluster.authority.issue, role, serves=role != "client")
         issue(valid_from=now - timedelta(days=300), valid_until=now + timedelta(days=days))
-        report = until(watch(cluster).run_round, lambda r: r.by_code(code) and silences(r) <= {"etcd.tls"})
+        report = until(
+            make_monitor(cluster).run_round,
+            lambda report: report.by_code(code) and connection_errors(report) <= {"etcd.tls"},
+        )
         issue()
-        assert [(f.severity, f.evidence["role"]) for f in report.by_code(code)] == [(Severity.CRITICAL, role)]
+        assert [(finding.severity, finding.evidence["role"]) for finding in report.by_code(code)] == [
+            (Severity.CRITICAL, role)
+        ]
         return report
 
-    assert serious(ending("peer", days=-1)) == {"certificate.expired"}
-    assert serious(ending("server", days=3, code="certificate.expiring")) == {"certificate.expiring"}
-    refused, ours = ending("server", days=-0.01), ending("client", days=-2)
-    assert (refused.quorum.verdict, silences(refused)) == (QuorumVerdict.CANNOT_TELL, {"etcd.tls"})
-    assert (ours.by_code("certificate.expired")[0].member, ours.exit_status) == (str(cluster.client_tls.certificate), 2)
+    assert actionable_codes(check_with_expiry("peer", days=-1)) == {"certificate.expired"}
+    assert actionable_codes(check_with_expiry("server", days=3, code="certificate.expiring")) == {
+        "certificate.expiring"
+    }
+    expired_server = check_with_expiry("server", days=-0.01)
+    expired_client = check_with_expiry("client", days=-2)
+    assert expired_server.quorum.verdict == QuorumVerdict.CANNOT_TELL
+    assert connection_errors(expired_server) == {"etcd.tls"}
+    assert expired_client.by_code("certificate.expired")[0].member == str(cluster.client_tls.certificate)
+    assert expired_client.exit_status == 2
 
 
-def found(done: Done, code: str = "member.unreachable") -> dict[str, Any]:
-    return next((each for each in done.document["findings"] if each["code"] == code), {})
+def get_finding(result: Done, code: str = "member.unreachable") -> dict[str, Any]:
+    return next((finding for finding in result.document["findings"] if finding["code"] == code), {})
 
 
-def test_cause_in_the_log_of_a_silent_member_is_told_beside_its_silence(
-    fresh_cluster: FormCluster, tmp_path: Path
-) -> None:
-    """As severe as the silence itself: what the log says is why, and no second fault. The doctor finds it, too."""
+def test_adds_the_cause_from_the_log_to_an_unreachable_member(fresh_cluster: FormCluster, tmp_path: Path) -> None:
+    """The cause explains the existing finding and does not change its severity. `doctor` reports the same cause."""
     cluster = fresh_cluster(size=3)
-    start_in_vain(cluster.member("m3"), flags=("--no-such-flag=1",))
-    nodes, as_json = Nodes(cluster, tmp_path), ("--no-snapshots", "-o", "json")
+    start_and_expect_exit(cluster.member("m3"), flags=("--no-such-flag=1",))
+    nodes = Nodes(cluster, tmp_path)
+    as_json = ("--no-snapshots", "-o", "json")
 
-    told, bare = (
-        found(settled(partial(nodes.cli, "health", *as_json, *more), lambda done: done.status == 1))
-        for more in ((), ("--no-logs",))
+    # `health` skips the logs if the check is slow. That time limit cannot be configured.
+    with_logs = get_finding(
+        settled(
+            lambda: nodes.cli("health", *as_json),
+            lambda result: result.status == 1 and "cause" in get_finding(result).get("evidence", {}),
+        )
     )
-    doctor = nodes.cli("doctor", *as_json)
+    without_logs = get_finding(
+        settled(lambda: nodes.cli("health", *as_json, "--no-logs"), lambda result: result.status == 1)
+    )
+    doctor = nodes.cli("doctor", *as_json, "--timeout", "60s")
 
     cause = {"cause": "log.flag_unknown", "line": "flag provided but not defined: -no-such-flag"}
-    assert told["summary"] == f"{bare['summary']}; the etcd log shows that a flag is invalid"
-    assert (told["severity"], told["evidence"]) == (bare["severity"], bare["evidence"] | cause)
-    assert str(nodes.directory / "nodes" / "m3" / "node.json") in told["next_step"]
-    assert found(doctor, "log.flag_unknown")["member"] == found(doctor, "etcd.down")["member"] == "m3"
+    assert with_logs["summary"] == f"{without_logs['summary']}; the etcd log shows that a flag is invalid"
+    assert with_logs["severity"] == without_logs["severity"]
+    assert with_logs["evidence"] == without_logs["evidence"] | cause
+    assert str(nodes.directory / "nodes" / "m3" / "node.json") in with_logs["next_step"]
+    assert get_finding(doctor, "log.flag_unknown")["member"] == get_finding(doctor, "etcd.down")["member"] == "m3"
 
 
-def test_cause_is_told_on_talos(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
-    double = talos_double()
-    site = Site(double, tmp_path, {"health": {}})  # one member is silent on purpose, and is asked until it shows
-    machine = double.machines[2]
+def test_adds_the_cause_from_the_log_on_talos(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
+    simulator = talos_double()
+    # Keep the default timeout of 3 s, because `health` only reads logs in its first 8 s. The test polls for the result.
+    harness = Site(simulator, tmp_path, {"health": {}})
+    machine = simulator.machines[2]
     machine.faults.etcd_crashes_with = "flag provided but not defined: -wrong"
-    double.reboot(machine)
+    simulator.reboot(machine)
 
-    done = settled(
-        lambda: site("health", "--no-snapshots", "-o", "json"),
-        lambda done: "flag" in found(done).get("summary", ""),
+    result = settled(
+        lambda: harness("health", "--no-snapshots", "-o", "json"),
+        lambda result: "flag" in get_finding(result).get("summary", ""),
     )
 
-    assert found(done)["evidence"]["cause"] == "log.flag_unknown"
+    assert get_finding(result)["evidence"]["cause"] == "log.flag_unknown"

@@ -1,8 +1,8 @@
-"""What the doctor advises for kubelets and nodes of a Talos cluster, carried out as it is named: the finding is gone then.
+"""Follows the hints of `doctor` for Talos kubelets and nodes, and checks that they resolve the findings.
 
-- A real kube-apiserver is behind port 6443 of the double, and is used with the stock kubectl.
-- Talos runs the stock kubelet and has it log JSON. Here it runs on a kubeadm node, and what a Talos node would publish
-  of it is made from its journal and from the API server.
+- The API server test forwards the simulator's port 6443 to a real kube-apiserver, and runs the real kubectl.
+- The kubelet test uses a kubeadm node, because Talos runs the upstream kubelet with JSON logging. It builds the Talos
+  report from the kubelet's journal and the API server.
 """
 
 from __future__ import annotations
@@ -47,45 +47,45 @@ from real.kubeadm.machines import CommandFailed, wait_for
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.talos.roles import ADMIN, READER
 from real.programs import printed
-from real.talos_site import MakeDouble, Site
+from real.talos_site import Site, StartSimulator
 from tools.node_disk import PAUSE_IMAGE
 
-SERVING = "kubernetes.io/kubelet-serving"
-JOINING = "kubernetes.io/kube-apiserver-client-kubelet"
-LATER = timedelta(minutes=10)
-"""How far our clock is ahead: what is young passes by itself, and is no finding."""
-BESIDE = "10.0.0.100"
-GOOD = {"name": "pause", "image": PAUSE_IMAGE}
+SERVING_SIGNER = "kubernetes.io/kubelet-serving"
+CLIENT_SIGNER = "kubernetes.io/kube-apiserver-client-kubelet"
+TIME_OFFSET = timedelta(minutes=10)
+"""How far the tests advance the clock. `doctor` ignores recent problems, because they often resolve automatically."""
+HOST_ADDRESS = "10.0.0.100"
+VALID_CONTAINER = {"name": "pause", "image": PAUSE_IMAGE}
 
 
-def named(finding: dict[str, Any], words: str) -> str:
-    """Return the only command of a next step with these words."""
-    [command] = [text for text in hint_commands(finding["next_step"]) if words in text]
+def hint_command(finding: dict[str, Any], substring: str) -> str:
+    """Return the only command in the finding's hint that contains `substring`."""
+    [command] = [text for text in hint_commands(finding["next_step"]) if substring in text]
     return command
 
 
-def requester(signer: str, *, node: str) -> tuple[str, str]:
-    """Return kubectl's options to ask as a kubelet does: one that joins has no name of its own yet."""
-    if signer == JOINING:
+def impersonation_flags(signer: str, *, node: str) -> tuple[str, str]:
+    """Return the kubectl flags to impersonate a kubelet. A joining kubelet uses a bootstrap identity."""
+    if signer == CLIENT_SIGNER:
         return "--as=system:bootstrap:abcdef", "--as-group=system:bootstrappers:kubeadm:default-node-token"
     return f"--as=system:node:{node}", "--as-group=system:nodes"
 
 
 def signing_request(signer: str, *, node: str) -> dict[str, Any]:
-    """Return what a kubelet creates when it asks for a certificate."""
+    """Return the CertificateSigningRequest that a kubelet would create."""
     names = {NameOID.ORGANIZATION_NAME: "system:nodes", NameOID.COMMON_NAME: f"system:node:{node}"}
     subject = x509.Name([x509.NameAttribute(kind, name) for kind, name in names.items()])
-    asked = x509.CertificateSigningRequestBuilder().subject_name(subject)
-    if signer == SERVING:
-        asked = asked.add_extension(x509.SubjectAlternativeName([x509.DNSName(node)]), critical=False)
-    signed = asked.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
+    builder = x509.CertificateSigningRequestBuilder().subject_name(subject)
+    if signer == SERVING_SIGNER:
+        builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(node)]), critical=False)
+    signed = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
     return {
         "apiVersion": "certificates.k8s.io/v1",
         "kind": "CertificateSigningRequest",
         "metadata": {"name": f"csr-{signer.rpartition('-')[2]}-{node}"},
         "spec": {
             "signerName": signer,
-            "usages": ["digital signature", "server auth" if signer == SERVING else "client auth"],
+            "usages": ["digital signature", "server auth" if signer == SERVING_SIGNER else "client auth"],
             "request": base64.b64encode(signed.public_bytes(serialization.Encoding.PEM)).decode(),
         },
     }
@@ -93,62 +93,69 @@ def signing_request(signer: str, *, node: str) -> dict[str, Any]:
 
 @pytest.fixture
 def kubectl(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path]) -> Iterator[Callable[..., str]]:
-    """Types a command line, and returns what it prints; nodes and requests are removed at the end."""
+    """Runs a kubectl command line and returns its output. Deletes all nodes and CSRs after the test."""
 
-    def run(line: str, said: str | None = None) -> str:
+    def run(line: str, stdin: str | None = None) -> str:
         command = [str(stock_program("kubectl")), f"--kubeconfig={kube_apiserver.admin_kubeconfig}", *line.split()[1:]]
-        return printed(*command, input=said, timeout=60)
+        return printed(*command, input=stdin, timeout=60)
 
     yield run
     run("kubectl delete nodes,csr --all")
 
 
-def test_api_server_says_it_and_the_advice_mends_it(
-    talos_double: MakeDouble, kube_apiserver: KubeApiserver, kubectl: Callable[..., str], tmp_path: Path
+def test_hints_resolve_findings_from_a_real_api_server(
+    talos_double: StartSimulator, kube_apiserver: KubeApiserver, kubectl: Callable[..., str], tmp_path: Path
 ) -> None:
-    """Certificates that wait, a node that was deleted, and one that is not ready."""
-    double = talos_double(nodes=1)
-    site, [machine] = Site(double, tmp_path), double.machines
-    double.lead_to_kubernetes(kube_apiserver.url, kube_apiserver.admin_tls)
+    """Covers pending CSRs, a deleted node and a node that is not ready."""
+    simulator = talos_double(nodes=1)
+    harness = Site(simulator, tmp_path)
+    [machine] = simulator.machines
+    simulator.forward_to_kubernetes(kube_apiserver.url, kube_apiserver.admin_tls)
 
-    for signer in (SERVING, JOINING):
+    for signer in (SERVING_SIGNER, CLIENT_SIGNER):
         request = signing_request(signer, node="talos-1")
-        # Nobody grants these users anything here, as kubeadm and Talos do.
-        name, who = request["metadata"]["name"], " ".join(requester(signer, node="talos-1"))
-        kubectl(f"kubectl create {who} --as-group=system:masters --validate=false -f -", json.dumps(request))
-        double.let_time_pass(LATER)
-        waits = site.doctor(role=ADMIN)["kubernetes.request_waits"]
-        assert (waits["evidence"]["signer"], waits["evidence"]["requests"]) == (signer, name)
-        assert name in kubectl(named(waits, "kubectl get csr"))
-        kubectl(named(waits, "kubectl certificate approve").replace("NAME", name))
+        # This API server lacks the role bindings that kubeadm and Talos create, so the user needs system:masters.
+        name = request["metadata"]["name"]
+        flags = " ".join(impersonation_flags(signer, node="talos-1"))
+        kubectl(f"kubectl create {flags} --as-group=system:masters --validate=false -f -", json.dumps(request))
+        simulator.advance_time(TIME_OFFSET)
+        pending = harness.doctor(role=ADMIN)["kubernetes.request_waits"]
+        assert pending["evidence"]["signer"] == signer
+        assert pending["evidence"]["requests"] == name
+        assert name in kubectl(hint_command(pending, "kubectl get csr"))
+        kubectl(hint_command(pending, "kubectl certificate approve").replace("NAME", name))
 
     kubectl("kubectl delete node talos-1")
-    found, unknown = site.doctor(role=ADMIN), site.doctor(role=READER)["kubelet.not_registered"]
-    assert not {"kubernetes.request_waits", "kubernetes.node_missing"} & set(found)
-    assert found["kubelet.not_registered"]["member"] == unknown["member"]
-    for finding in (found["kubelet.not_registered"], unknown):
+    findings = harness.doctor(role=ADMIN)
+    reader_finding = harness.doctor(role=READER)["kubelet.not_registered"]
+    assert not {"kubernetes.request_waits", "kubernetes.node_missing"} & set(findings)
+    assert findings["kubelet.not_registered"]["member"] == reader_finding["member"]
+    for finding in (findings["kubelet.not_registered"], reader_finding):
         assert (
-            named(finding, "restart") == f"talosctl -e {machine.address} -n {machine.address} service kubelet restart"
+            hint_command(finding, "restart")
+            == f"talosctl -e {machine.address} -n {machine.address} service kubelet restart"
         )
 
-    machine.faults.node_is_unready = "PLEG is not healthy"
-    double.run(machine.restart_kubelet())
-    assert "talos-1" in kubectl(named(unknown, "kubectl get nodes"))
-    found = site.doctor(role=ADMIN)
-    assert "kubelet.not_registered" not in found
-    assert "PLEG is not healthy" in kubectl(named(found["kubernetes.node_not_ready"], "kubectl describe node talos-1"))
-    double.let_time_pass(timedelta(minutes=4))  # after the restart; what was said before it is still in the log
-    assert "kubelet.not_registered" not in site.doctor(role=READER)
+    machine.faults.not_ready_message = "PLEG is not healthy"
+    simulator.run(machine.restart_kubelet())
+    assert "talos-1" in kubectl(hint_command(reader_finding, "kubectl get nodes"))
+    findings = harness.doctor(role=ADMIN)
+    assert "kubelet.not_registered" not in findings
+    assert "PLEG is not healthy" in kubectl(
+        hint_command(findings["kubernetes.node_not_ready"], "kubectl describe node talos-1")
+    )
+    simulator.advance_time(timedelta(minutes=4))  # The errors from before the restart are still in the log.
+    assert "kubelet.not_registered" not in harness.doctor(role=READER)
 
 
-class Node:
-    """The only node of a cluster, its kubelet, and what the doctor finds there."""
+class KubeletNode:
+    """Controls the kubelet of a single-node kubeadm cluster, and evaluates the Talos rules against it."""
 
     def __init__(self, cluster: KubeadmCluster) -> None:
         self.cluster = cluster
         self.machine = cluster.machines["cp1"]
-        self.listed: tuple[str, ...] = ()
-        """The static pods that the kubelet gets as a list, as from Talos."""
+        self.static_pods: tuple[str, ...] = ()
+        """The names of the static pods that the kubelet fetches over HTTP, as on Talos."""
         self._since = 0.0
         self.restart(logging={"format": "json"})
 
@@ -161,64 +168,65 @@ class Node:
         self.machine.run("systemctl", "start", "kubelet")
 
     def settle(self) -> None:
-        """Let it start a new pod, and look only at what it says from now on."""
+        """Ignore the existing log, and wait until the kubelet can start a new pod."""
         self._since = time.time()
         self.cluster.wait_until_it_works()
 
-    def found(self, code: str, **evidence: str) -> Finding | None:
+    def finding(self, code: str, **evidence: str) -> Finding | None:
         """Return the finding with this evidence, if there is one."""
-        findings = [finding for finding in evaluate(self._seen()) if finding.code == code]
-        return next((each for each in findings if evidence.items() <= dict(each.evidence).items()), None)
+        findings = [finding for finding in evaluate(self._observe()) if finding.code == code]
+        return next((finding for finding in findings if evidence.items() <= dict(finding.evidence).items()), None)
 
     def wait_for(self, code: str, **evidence: str) -> Finding:
-        """Return a finding once it is there."""
-        seen: list[Finding] = []
+        """Wait for a finding and return it."""
+        findings: list[Finding] = []
 
-        def is_there() -> bool:
-            seen.extend(filter(None, [self.found(code, **evidence)]))
-            return bool(seen)
+        def is_reported() -> bool:
+            findings.extend(filter(None, [self.finding(code, **evidence)]))
+            return bool(findings)
 
-        wait_for(code, is_there, seconds=120, every=1)
-        return seen[0]
+        wait_for(code, is_reported, seconds=120, every=1)
+        return findings[0]
 
     def wait_until_gone(self, code: str) -> None:
-        wait_for(f"{code} gone", lambda: self.found(code) is None, seconds=120, every=1)
+        wait_for(f"{code} to clear", lambda: self.finding(code) is None, seconds=120, every=1)
 
     def pods(self) -> list[str]:
-        found = self.cluster.ask("pods", "-A").get("items", ())
-        return [each["metadata"]["name"].removesuffix("-cp1") for each in found]
+        pods = self.cluster.ask("pods", "-A").get("items", ())
+        return [pod["metadata"]["name"].removesuffix("-cp1") for pod in pods]
 
-    def _seen(self) -> TalosObservation:
-        now, machine = datetime.now(UTC), self.machine
+    def _observe(self) -> TalosObservation:
+        now = datetime.now(UTC)
+        machine = self.machine
         log = machine.run("journalctl", "--unit=kubelet", "--output=cat", f"--since=@{self._since:.6f}")
         started = ServiceEvent("Running", "Started task kubelet", now - timedelta(hours=1))
         member = {"hostname": "cp1", "machineType": "controlplane", "addresses": [machine.address]}
-        taken = [name for name in self.listed if name in self.pods()] if self.listed else []
+        running = [name for name in self.static_pods if name in self.pods()] if self.static_pods else []
         node = TalosReport(
             f"{machine.address}:50000",
             version=ProbeResult(TalosVersion("v1.13.9", "metal")),
             services=ProbeResult((ServiceReport("kubelet", "Running", True, events=(started,)),)),
-            clock=ProbeResult(ClockReading(-LATER.total_seconds(), 0.01)),
+            clock=ProbeResult(ClockReading(-TIME_OFFSET.total_seconds(), 0.01)),
             kubelet_log=ProbeResult(log),
             cluster_members=ProbeResult((TalosResource(CLUSTER_MEMBERS, "cp1", member),)),
-            static_pods=ProbeResult(tuple(TalosResource(STATIC_PODS, name) for name in self.listed)),
-            pod_statuses=ProbeResult(tuple(TalosResource(STATIC_POD_STATUSES, name) for name in taken)),
+            static_pods=ProbeResult(tuple(TalosResource(STATIC_PODS, name) for name in self.static_pods)),
+            pod_statuses=ProbeResult(tuple(TalosResource(STATIC_POD_STATUSES, name) for name in running)),
         )
-        return TalosObservation(now + LATER, (node,), roles=("os:admin",), kubernetes=self._sight())
+        return TalosObservation(now + TIME_OFFSET, (node,), roles=("os:admin",), kubernetes=self._kubernetes_status())
 
-    def _sight(self) -> ProbeResult[KubernetesStatus]:
+    def _kubernetes_status(self) -> ProbeResult[KubernetesStatus]:
         access = ApiAccess(f"https://{self.machine.address}:6443", self.cluster.kubeconfig().read_bytes())
 
-        def ask() -> ProbeResult[KubernetesStatus]:
+        def query() -> ProbeResult[KubernetesStatus]:
             with contextlib.closing(open_api_server(access)) as server:
                 return ProbeResult(server.nodes_and_requests(deadline=20))
 
-        return self.cluster.network.call(ask)
+        return self.cluster.network.call(query)
 
 
 @contextlib.contextmanager
-def served(node: Node, pods: dict[str, dict[str, Any]]) -> Iterator[Callable[..., None]]:
-    """Hand the kubelet a list of static pods over HTTP, as Talos does; yield what changes the list."""
+def serve_static_pods(node: KubeletNode, pods: dict[str, dict[str, Any]]) -> Iterator[Callable[..., None]]:
+    """Serve a static pod list to the kubelet over HTTP, as Talos does. Yield a function that updates the list."""
     directory = node.cluster.network.directory / "pods"
     directory.mkdir()
 
@@ -230,9 +238,9 @@ def served(node: Node, pods: dict[str, dict[str, Any]]) -> Iterator[Callable[...
     change()
     command = [*node.cluster.network.enter, sys.executable, "-m", "http.server", "8999", "--directory", str(directory)]
     server = start_child(command, log=directory.with_suffix(".log"))
-    node.listed = tuple(pods)
+    node.static_pods = tuple(pods)
     try:
-        node.restart(staticPodURL=f"http://{BESIDE}:8999/list")
+        node.restart(staticPodURL=f"http://{HOST_ADDRESS}:8999/list")
         yield change
     finally:
         server.kill()
@@ -241,61 +249,61 @@ def served(node: Node, pods: dict[str, dict[str, Any]]) -> Iterator[Callable[...
 
 @pytest.mark.matrix
 @pytest.mark.timeout(900)
-def test_kubelet_says_it_and_the_advice_mends_it(kubeadm_cluster: Callable[[int], KubeadmCluster]) -> None:
-    """Certificates, a deleted node, wrong pods, no pod network and another cluster's authority, one after the other."""
+def test_hints_resolve_findings_from_a_real_kubelet(kubeadm_cluster: Callable[[int], KubeadmCluster]) -> None:
+    """Covers pending CSRs, a deleted node, invalid pods, a missing pod network and another cluster's CA."""
     cluster = kubeadm_cluster(1)
-    node = Node(cluster)
+    node = KubeletNode(cluster)
 
-    # Nothing approves the certificate that it asks for, so `kubectl logs` fails, until somebody does.
+    # Serving certificates are not approved automatically, and `kubectl logs` fails until the approval.
     read_log = ("logs", "--namespace=kube-system", "kube-scheduler-cp1", "--tail=1")
     node.restart(serverTLSBootstrap=True)
-    waits = node.wait_for("kubernetes.request_waits", signer=SERVING)
+    pending = node.wait_for("kubernetes.request_waits", signer=SERVING_SIGNER)
     with pytest.raises(CommandFailed, match="tls: internal error"):
         cluster.kubectl(*read_log)
-    cluster.kubectl("certificate", "approve", str(waits.evidence["requests"]))
-    assert node.found("kubernetes.request_waits", signer=SERVING) is None
+    cluster.kubectl("certificate", "approve", str(pending.evidence["requests"]))
+    assert node.finding("kubernetes.request_waits", signer=SERVING_SIGNER) is None
     node.wait_until_gone("kubernetes.request_waits")  # The kubelet may also be renewing its client certificate.
     wait_for("kubectl logs", lambda: succeeds(lambda: cluster.kubectl(*read_log)), seconds=60, every=1)
 
-    # The first certificate of a new node waits for kube-controller-manager.
+    # A new node's first CSR stays pending while kube-controller-manager is down.
     manifest = node.machine.disk / "etc/kubernetes/manifests/kube-controller-manager.yaml"
-    kept = manifest.rename(node.machine.disk / "etc/kubernetes/kube-controller-manager.yaml")
+    moved = manifest.rename(node.machine.disk / "etc/kubernetes/kube-controller-manager.yaml")
     wait_for("no controllers", lambda: "kube-controller-manager" not in node.pods(), seconds=120, every=1)
-    request = json.dumps(signing_request(JOINING, node="cp2"))
-    cluster.kubectl("create", *requester(JOINING, node="cp2"), "-f", "-", said=request)
-    node.wait_for("kubernetes.request_waits", signer=JOINING)
-    kept.rename(manifest)
+    request = json.dumps(signing_request(CLIENT_SIGNER, node="cp2"))
+    cluster.kubectl("create", *impersonation_flags(CLIENT_SIGNER, node="cp2"), "-f", "-", said=request)
+    node.wait_for("kubernetes.request_waits", signer=CLIENT_SIGNER)
+    moved.rename(manifest)
     node.wait_until_gone("kubernetes.request_waits")
 
-    # A node that was deleted does not come back until its kubelet starts.
+    # A deleted node only registers again when its kubelet restarts.
     cluster.kubectl("delete", "node", "cp1")
     node.wait_for("kubelet.not_registered")
-    assert node.found("kubernetes.node_missing") is None
+    assert node.finding("kubernetes.node_missing") is None
     node.restart()
     node.wait_until_gone("kubernetes.node_missing")
     node.settle()
-    assert node.found("kubelet.not_registered") is None
+    assert node.finding("kubelet.not_registered") is None
 
-    # A file that is no pod is told until it is corrected.
+    # An invalid manifest is reported until it is fixed.
     file = node.machine.disk / "etc/kubernetes/manifests/wrong.yaml"
     write_pod(file, {})
     node.wait_for("kubelet.manifest")
-    write_pod(file, {"containers": [GOOD]})
+    write_pod(file, {"containers": [VALID_CONTAINER]})
     wait_for("the corrected pod", lambda: "wrong" in node.pods(), seconds=60, every=1)
     node.settle()
-    assert node.found("kubelet.manifest") is None
+    assert node.finding("kubelet.manifest") is None
     file.unlink()
 
-    # One wrong pod in the list, and none of the list starts.
-    with served(node, {"one": {"containers": [GOOD]}, "two": {}}) as change:
-        refused = node.wait_for("kubelet.pods_refused")
-        assert "spec.containers: Required value" in str(refused.evidence["line"])
+    # One invalid pod prevents all pods in the list from starting.
+    with serve_static_pods(node, {"one": {"containers": [VALID_CONTAINER]}, "two": {}}) as change:
+        rejected = node.wait_for("kubelet.pods_refused")
+        assert "spec.containers: Required value" in str(rejected.evidence["line"])
         assert "one" not in node.pods()
-        change(two={"containers": [GOOD]})
+        change(two={"containers": [VALID_CONTAINER]})
         node.wait_until_gone("kubelet.pods_refused")
         assert {"one", "two"} <= set(node.pods())
 
-    # No pod network, and then one.
+    # The node is not ready while the CNI configuration is missing.
     [network] = (node.machine.disk / "etc/cni/net.d").iterdir()
     content = network.read_bytes()
     network.unlink()
@@ -303,24 +311,24 @@ def test_kubelet_says_it_and_the_advice_mends_it(kubeadm_cluster: Callable[[int]
     network.write_bytes(content)
     node.wait_until_gone("kubernetes.node_not_ready")
 
-    # Its endpoint shows a certificate of another cluster, whose authority has the same name.
+    # The API server's certificate is not signed by the kubelet's CA, although both CAs have the same name.
     node.machine.run("kubeadm", "init", "phase", "certs", "ca", "--cert-dir=/root/other")
     settings = node.machine.disk / "etc/kubernetes/kubelet.conf"
-    right = settings.read_text()
-    wrong = yaml.safe_load(right)
-    del wrong["clusters"][0]["cluster"]["certificate-authority-data"]
-    wrong["clusters"][0]["cluster"]["certificate-authority"] = "/root/other/ca.crt"
-    settings.write_text(yaml.safe_dump(wrong))
+    original = settings.read_text()
+    modified = yaml.safe_load(original)
+    del modified["clusters"][0]["cluster"]["certificate-authority-data"]
+    modified["clusters"][0]["cluster"]["certificate-authority"] = "/root/other/ca.crt"
+    settings.write_text(yaml.safe_dump(modified))
     node.restart()
     node.wait_for("kubernetes.foreign_endpoint")
-    settings.write_text(right)
+    settings.write_text(original)
     node.restart()
     node.settle()
-    assert node.found("kubernetes.foreign_endpoint") is None
+    assert node.finding("kubernetes.foreign_endpoint") is None
 
 
 def write_pod(path: Path, spec: dict[str, Any]) -> None:
-    """Write a static pod's manifest, named as its file."""
+    """Write a static pod manifest. The pod is named after the file."""
     path.write_text(yaml.safe_dump({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": path.stem}, "spec": spec}))
 
 

@@ -1,4 +1,7 @@
-"""Real members go from release to release: the check sees each node and names each accident, and its cure is one."""
+"""Upgrades real members to reproduce known failures, and checks that `etcd-dr upgrade` predicts them.
+
+The tests also apply the recommended fixes. A stale member is a removed member that is still recorded in the database.
+"""
 
 from __future__ import annotations
 
@@ -28,367 +31,428 @@ from real.peers.talos import TalosDouble
 from real.peers.talos.roles import READER
 from real.recovering_nodes import Nodes
 from real.talos_site import Site
-from real.upgrade_rig import AgedCluster, aged_cluster, etcd
+from real.upgrade_rig import UpgradeCluster, UpgradeFinding, etcd, upgrade_cluster, use_long_timeouts
 from scenarios.documented_json import differences, examples
 from scenarios.file_traces import file_traces
 
-Lend = Callable[..., AgedCluster]
-REMOVED, V2_REQUESTS = "members.removed_in_database critical m1", "upgrade.v2_requests critical m1"
+StartCluster = Callable[..., UpgradeCluster]
+STALE_MEMBER = UpgradeFinding("members.removed_in_database", "critical", ("m1",))
+V2_REQUESTS = UpgradeFinding("upgrade.v2_requests", "critical", ("m1",))
 MATRIX = pytest.mark.matrix
 needs_namespaces = pytest.mark.skipif(
     all(
-        subprocess.run(["unshare", *words, "--net", "true"], capture_output=True, check=False).returncode
-        for words in ([], ["--user"])
+        subprocess.run(["unshare", *arguments, "--net", "true"], capture_output=True, check=False).returncode
+        for arguments in ([], ["--user"])
     ),
-    reason="this machine makes no network namespaces, and without one no copy is started",
+    reason="a rehearsal requires a network namespace, which this machine cannot create",
 )
 
 
 @pytest.fixture
-def cluster_of(tmp_path: Path) -> Iterator[Lend]:
+def start_cluster(tmp_path: Path) -> Iterator[StartCluster]:
     with ExitStack() as stack:
-        yield lambda binaries, **options: stack.enter_context(aged_cluster(tmp_path, binaries, **options))
+        yield lambda binaries, **options: stack.enter_context(upgrade_cluster(tmp_path, binaries, **options))
 
 
 @pytest.fixture
-def restored_by_34(tmp_path: Path, cluster_of: Lend) -> Lend:
-    """etcdctl 3.4 leaves the old members in the databases, and an early 3.5 does not clear them."""
+def start_with_stale_member(tmp_path: Path, start_cluster: StartCluster) -> StartCluster:
+    """A restore with etcdctl 3.4 leaves the old members in the database, and etcd before 3.5.26 does not remove
+    them.
+    """
 
-    def lend(size: int = 1) -> AgedCluster:
-        tool, middle = etcd("3.4"), etcd("3.5", before=26)
-        with aged_cluster(tmp_path / "before", tool, name_prefix="old") as before:
+    def start(size: int = 1) -> UpgradeCluster:
+        tool = etcd("3.4")
+        middle = etcd("3.5", before=26)
+        with upgrade_cluster(tmp_path / "before", tool, name_prefix="old") as before:
             file = before.snapshot(tool)
-        aged = cluster_of(middle, size=size)
-        aged.restore(file, tool=tool, binaries=middle)
-        return aged
+        upgrade = start_cluster(middle, size=size)
+        upgrade.restore(file, tool=tool, binaries=middle)
+        return upgrade
 
-    return lend
+    return start
 
 
 @pytest.mark.quick
-def test_members_that_were_removed_are_named_until_a_start_clears_them(restored_by_34: Lend) -> None:
-    """3.5 does not show them, and its database has them all the time."""
-    aged = restored_by_34()
-    assert (aged.check("3.6"), len(aged.listed())) == ({REMOVED}, 1)
+def test_check_reports_stale_members_until_a_newer_3_5_removes_them(start_with_stale_member: StartCluster) -> None:
+    """etcd 3.5 omits stale members from its member list, although they are in its database."""
+    upgrade = start_with_stale_member()
+    assert upgrade.check("3.6") == {STALE_MEMBER}
+    assert len(upgrade.member_ids()) == 1
 
-    aged.run(etcd("3.5", since=26))
-    assert aged.check("3.6") == set()
+    upgrade.rolling_restart(etcd("3.5", since=26))
+    assert upgrade.check("3.6") == set()
 
 
-def test_snapshots_and_health_name_them_too(restored_by_34: Lend) -> None:
-    """A start with a newer 3.5 clears them, and nothing else is needed."""
-    aged = restored_by_34()
-    told, found = aged.nodes.cli("snapshot", "save"), aged.nodes.cli("health", "-o", "json").document["findings"]
-    aged.run(etcd("3.5", since=26))
-    quiet, later = aged.nodes.cli("snapshot", "save"), aged.nodes.cli("health", "-o", "json").document["findings"]
+def test_snapshot_save_and_health_report_stale_members(start_with_stale_member: StartCluster) -> None:
+    upgrade = start_with_stale_member()
 
-    assert "old1 (" in told.out
-    assert [each["severity"] for each in found if each["code"] == "members.removed_in_database"] == ["warning"]
-    assert "members.removed_in_database" not in {each["code"] for each in later}
-    assert "old1" not in quiet.out
+    saved = upgrade.nodes.cli("snapshot", "save")
+    findings = upgrade.nodes.cli("health", "-o", "json").document["findings"]
+
+    assert "old1 (" in saved.out
+    assert [finding["severity"] for finding in findings if finding["code"] == STALE_MEMBER.code] == ["warning"]
+
+    # A restart with a newer 3.5 is enough to remove them.
+    upgrade.rolling_restart(etcd("3.5", since=26))
+    saved = upgrade.nodes.cli("snapshot", "save")
+    findings = upgrade.nodes.cli("health", "-o", "json").document["findings"]
+
+    assert "old1" not in saved.out
+    assert STALE_MEMBER.code not in {finding["code"] for finding in findings}
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=MATRIX)])
-def test_they_come_back_with_36_and_removing_one_ends_every_member(restored_by_34: Lend, size: int) -> None:
-    """They end again at each start, and a newer 3.5 serves at once on the same directories."""
-    aged, new = restored_by_34(size), etcd("3.6")
-    members = aged.listed()
-    aged.run(new)
-    [returned] = aged.listed() - members
+def test_removing_a_stale_member_on_3_6_crashes_every_member(start_with_stale_member: StartCluster, size: int) -> None:
+    """The members crash again at each start, but a newer 3.5 can run on the same data directories."""
+    upgrade = start_with_stale_member(size)
+    new = etcd("3.6")
+    members = upgrade.member_ids()
+    upgrade.rolling_restart(new)
+    [stale_id] = upgrade.member_ids() - members
 
     with pytest.raises(MemberUnreachable):
-        aged.remove(returned)
-    for member in aged.cluster.members:
+        upgrade.remove(stale_id)
+    for member in upgrade.cluster.members:
         wait_until_ended(member)
-    aged.ends_on(new, 2, "failed to delete member from store", everywhere=True)
+    upgrade.assert_fails_to_start(new, "failed to delete member from store", status=2, all_members=True)
 
-    for member in aged.cluster.members:
-        aged.swap(member, etcd("3.5", since=26))
-    aged.cluster.wait_until_healthy()
-    aged.upgrades(new)
-    assert aged.listed() == members
-
-
-@pytest.mark.parametrize(("remover", "size"), [("3.5", 1), ("3.6", 1), pytest.param("3.6", 3, marks=MATRIX)])
-def test_they_can_be_removed_after_a_raft_snapshot_of_36(restored_by_34: Lend, remover: str, size: int) -> None:
-    """3.5 lists them as well then, like members that are down: no start clears them any more."""
-    aged, new = restored_by_34(size), etcd("3.6")
-    members = aged.listed()
-    aged.run(new)
-    aged.renew_raft_snapshots(new)
-    if remover == "3.5":
-        aged.run(etcd("3.5", since=26))
-        assert aged.check("3.6") == {REMOVED}
-
-    [returned] = aged.listed() - members
-    aged.remove(returned)
-
-    assert aged.check("3.6" if remover == "3.5" else "3.7") == set()
-    aged.run(new)
-    assert (aged.listed(), aged.has_its_data) == (members, True)
+    for member in upgrade.cluster.members:
+        upgrade.restart_member(member, etcd("3.5", since=26))
+    upgrade.cluster.wait_until_healthy()
+    upgrade.assert_upgrades(new)
+    assert upgrade.member_ids() == members
 
 
-def test_removed_members_at_the_old_addresses_close_the_way_to_35(cluster_of: Lend) -> None:
-    """After a restore on the same nodes the members answer in their place, so the version of the cluster rises."""
-    tool, new = etcd("3.4"), etcd("3.6")
-    aged = cluster_of(tool)
-    aged.restore(aged.snapshot(tool), tool=tool, binaries=etcd("3.5", before=26))
-    members = aged.listed()
-    aged.run(new)
-    [returned] = aged.listed() - members
-    aged.wait_for_status(cluster_version="3.6")
+@pytest.mark.parametrize(("removal_version", "size"), [("3.5", 1), ("3.6", 1), pytest.param("3.6", 3, marks=MATRIX)])
+def test_stale_member_can_be_removed_after_3_6_writes_a_raft_snapshot(
+    start_with_stale_member: StartCluster, removal_version: str, size: int
+) -> None:
+    """After that Raft snapshot, 3.5 also lists the stale member as if it were down, and a restart does not remove
+    it.
+    """
+    upgrade = start_with_stale_member(size)
+    new = etcd("3.6")
+    members = upgrade.member_ids()
+    upgrade.rolling_restart(new)
+    upgrade.renew_raft_snapshots(new)
+    if removal_version == "3.5":
+        upgrade.rolling_restart(etcd("3.5", since=26))
+        assert upgrade.check("3.6") == {STALE_MEMBER}
+
+    [stale_id] = upgrade.member_ids() - members
+    upgrade.remove(stale_id)
+
+    assert upgrade.check("3.6" if removal_version == "3.5" else "3.7") == set()
+    upgrade.rolling_restart(new)
+    assert upgrade.member_ids() == members
+    assert upgrade.is_data_intact
+
+
+def test_stale_member_with_a_reused_address_prevents_a_rollback_to_3_5(start_cluster: StartCluster) -> None:
+    """After an in-place restore, a live member responds at the stale member's address, so the cluster version rises."""
+    tool = etcd("3.4")
+    new = etcd("3.6")
+    upgrade = start_cluster(tool)
+    upgrade.restore(upgrade.snapshot(tool), tool=tool, binaries=etcd("3.5", before=26))
+    members = upgrade.member_ids()
+    upgrade.rolling_restart(new)
+    [stale_id] = upgrade.member_ids() - members
+    upgrade.wait_for_status(cluster_version="3.6")
 
     with pytest.raises(MemberUnreachable):
-        aged.remove(returned)
+        upgrade.remove(stale_id)
 
-    aged.ends_on(new, None, "failed to delete member from store")
-    aged.ends_on(etcd("3.5", since=26), None, "invalid downgrade")
+    upgrade.assert_fails_to_start(new, "failed to delete member from store")
+    upgrade.assert_fails_to_start(etcd("3.5", since=26), "invalid downgrade")
 
 
 @pytest.mark.matrix
-def test_37_can_remove_them_while_the_quorum_is_held(restored_by_34: Lend) -> None:
-    aged = restored_by_34(size=3)
-    members = aged.listed()
-    aged.run(etcd("3.6"))
-    aged.run(etcd("3.7"))
+def test_3_7_can_remove_a_stale_member_if_the_cluster_has_quorum(start_with_stale_member: StartCluster) -> None:
+    upgrade = start_with_stale_member(size=3)
+    members = upgrade.member_ids()
+    upgrade.rolling_restart(etcd("3.6"))
+    upgrade.rolling_restart(etcd("3.7"))
 
-    [returned] = aged.listed() - members
-    aged.remove(returned)
-    aged.run(etcd("3.7"))
+    [stale_id] = upgrade.member_ids() - members
+    upgrade.remove(stale_id)
+    upgrade.rolling_restart(etcd("3.7"))
 
-    assert (aged.listed(), aged.has_its_data) == (members, True)
-
-
-def test_removed_members_vote_with_37(restored_by_34: Lend) -> None:
-    """The quorum is lost with them, back on 3.6 it is held again, and a start with a newer 3.5 clears them."""
-    aged, old, new = restored_by_34(), etcd("3.6"), etcd("3.7")
-    aged.run(old)
-    assert aged.check("3.7") == {REMOVED}
-
-    aged.swap(aged.first, new)
-    aged.first.wait_until(lambda: aged.first.log_tail(lines=200).count("sent MsgPreVote") > 3, deadline_seconds=60)
-    aged.run(old)
-    assert aged.has_its_data
-
-    aged.run(etcd("3.5", since=26))
-    aged.run(old)
-    aged.upgrades(new)
-    assert len(aged.listed()) == 1
+    assert upgrade.member_ids() == members
+    assert upgrade.is_data_intact
 
 
-def test_promoted_members_are_learners_again_with_36(cluster_of: Lend) -> None:
-    """A database is put right about a member when that one starts, so one start of each is not enough."""
-    newer_35, new = etcd("3.5", since=26), etcd("3.6")
-    aged = cluster_of(etcd("3.5", before=20), flags=["--strict-reconfig-check=false"])
+def test_stale_members_count_as_voters_on_3_7(start_with_stale_member: StartCluster) -> None:
+    """The cluster loses quorum on 3.7 and regains it on 3.6. A restart with a newer 3.5 removes the stale member."""
+    upgrade = start_with_stale_member()
+    old = etcd("3.6")
+    new = etcd("3.7")
+    upgrade.rolling_restart(old)
+    assert upgrade.check("3.7") == {STALE_MEMBER}
+
+    upgrade.restart_member(upgrade.first, new)
+    upgrade.first.wait_until(
+        lambda: upgrade.first.log_tail(lines=200).count("sent MsgPreVote") > 3, deadline_seconds=60
+    )
+    upgrade.rolling_restart(old)
+    assert upgrade.is_data_intact
+
+    upgrade.rolling_restart(etcd("3.5", since=26))
+    upgrade.rolling_restart(old)
+    upgrade.assert_upgrades(new)
+    assert len(upgrade.member_ids()) == 1
+
+
+def test_promoted_members_revert_to_learners_on_3_6(start_cluster: StartCluster) -> None:
+    """A member's record in the databases is only fixed when that member starts, so one rolling restart is not
+    enough.
+    """
+    newer_35 = etcd("3.5", since=26)
+    new = etcd("3.6")
+    upgrade = start_cluster(etcd("3.5", before=20), flags=["--strict-reconfig-check=false"])
     for name in ("m2", "m3"):
-        learner = aged.cluster.add_learner(name)
-        change_member(aged.cluster, "promote", learner)
+        learner = upgrade.cluster.add_learner(name)
+        change_member(upgrade.cluster, "promote", learner)
         learner.is_learner = False
         learner.wait_until_healthy()
-    aged.describe()
+    upgrade.write_node_files()
 
-    named = aged.check("3.6")
-    aged.run(newer_35, "m2", "m3")
-    aged.run(newer_35, "m1")
-    for found in (named, aged.check("3.6")):
-        assert {each.split(" m")[0] for each in found} == {"members.learner_in_database critical"}
-    aged.ends_on(new, 1, "too many learner members in cluster")
+    initial_findings = upgrade.check("3.6")
+    upgrade.rolling_restart(newer_35, "m2", "m3")
+    upgrade.rolling_restart(newer_35, "m1")
+    for findings in (initial_findings, upgrade.check("3.6")):
+        assert {finding.code for finding in findings} == {"members.learner_in_database"}
+        assert {finding.severity for finding in findings} == {"critical"}
+    upgrade.assert_fails_to_start(new, "too many learner members in cluster", status=1)
 
-    aged.run(newer_35)
-    aged.upgrades(new, "m1")
-
-
-def test_36_does_not_start_with_keys_of_the_first_api(cluster_of: Lend) -> None:
-    old, new = etcd("3.5"), etcd("3.6")
-    aged = cluster_of(old)
-    aged.configure({"enable-v2": "true"})
-    aged.run(old)
-    aged.etcdctl_v2("set", "/skydns/com/example", "10.0.0.1")
-    assert aged.check("3.6") == {V2_REQUESTS, "upgrade.setting_gone critical m1"}
-
-    aged.configure({})
-    aged.renew_raft_snapshots(old)
-    assert aged.check("3.6") == {"etcd.v2_content critical m1"}
-    aged.ends_on(new, 1, "detected disallowed custom content in v2store")
-
-    aged.run(old, flags=["--enable-v2"])
-    aged.etcdctl_v2("rm", "--recursive", "/skydns")
-    aged.renew_raft_snapshots(old)
-    aged.upgrades(new)
+    upgrade.rolling_restart(newer_35)
+    upgrade.assert_upgrades(new, "m1")
 
 
-def test_36_ends_at_health_probes_of_34_in_the_log(cluster_of: Lend) -> None:
-    """Nobody used the first API: each look at /health was a request of it."""
-    aged, old, new = cluster_of(etcd("3.4")), etcd("3.5"), etcd("3.6")
-    aged.run(old)
+def test_3_6_does_not_start_with_keys_in_the_v2_store(start_cluster: StartCluster) -> None:
+    old = etcd("3.5")
+    new = etcd("3.6")
+    upgrade = start_cluster(old)
+    upgrade.configure({"enable-v2": "true"})
+    upgrade.rolling_restart(old)
+    upgrade.etcdctl_v2("set", "/skydns/com/example", "10.0.0.1")
+    assert upgrade.check("3.6") == {V2_REQUESTS, UpgradeFinding("upgrade.setting_gone", "critical", ("m1",))}
 
-    assert aged.check("3.6") == {V2_REQUESTS}
-    aged.ends_on(new, 2, "detected disallowed v2 WAL")
+    upgrade.configure({})
+    upgrade.renew_raft_snapshots(old)
+    assert upgrade.check("3.6") == {UpgradeFinding("etcd.v2_content", "critical", ("m1",))}
+    upgrade.assert_fails_to_start(new, "detected disallowed custom content in v2store", status=1)
 
-    aged.renew_raft_snapshots(old)
-    aged.upgrades(new)
+    upgrade.rolling_restart(old, flags=["--enable-v2"])
+    upgrade.etcdctl_v2("rm", "--recursive", "/skydns")
+    upgrade.renew_raft_snapshots(old)
+    upgrade.assert_upgrades(new)
+
+
+def test_3_6_does_not_start_with_3_4_health_probes_in_the_wal(start_cluster: StartCluster) -> None:
+    """On etcd 3.4, every request to /health writes a v2 request to the WAL, even if no client uses the v2 API."""
+    upgrade = start_cluster(etcd("3.4"))
+    old = etcd("3.5")
+    new = etcd("3.6")
+    upgrade.rolling_restart(old)
+
+    assert upgrade.check("3.6") == {V2_REQUESTS}
+    upgrade.assert_fails_to_start(new, "detected disallowed v2 WAL", status=2)
+
+    upgrade.renew_raft_snapshots(old)
+    upgrade.assert_upgrades(new)
 
 
 @pytest.mark.matrix
-def test_first_patches_of_37_end_at_what_35_left_in_the_log(cluster_of: Lend) -> None:
-    """Two upgrades within 10,000 writes are enough. 3.7.4 passes it over, and kubeadm 1.37 brings 3.7.0."""
-    aged, middle, new = cluster_of(etcd("3.5", since=26)), etcd("3.6"), etcd("3.7", before=4)
-    aged.run(middle)
+def test_early_3_7_does_not_start_with_3_5_entries_in_the_wal(start_cluster: StartCluster) -> None:
+    """Two upgrades within 10,000 writes trigger this. etcd 3.7.4 skips the entries, but kubeadm 1.37 installs 3.7.0."""
+    upgrade = start_cluster(etcd("3.5", since=26))
+    middle = etcd("3.6")
+    new = etcd("3.7", before=4)
+    upgrade.rolling_restart(middle)
 
-    assert (aged.check(new.version), aged.check("3.7.4")) == ({V2_REQUESTS}, set())
-    aged.ends_on(new, 2, "unmarshal should never fail")
+    assert upgrade.check(new.version) == {V2_REQUESTS}
+    assert upgrade.check("3.7.4") == set()
+    upgrade.assert_fails_to_start(new, "unmarshal should never fail", status=2)
 
-    aged.renew_raft_snapshots(middle)
-    aged.upgrades(new)
-
-
-def test_downgrade_that_35_was_asked_for_lets_it_start_no_more(cluster_of: Lend) -> None:
-    """`downgrade cancel` ends it in time, 3.6 when it is too late; a snapshot of it is restorable all the same."""
-    old, new = etcd("3.5"), etcd("3.6")
-    aged = cluster_of(old)
-
-    aged.ask_downgrade("ENABLE", "3.4")
-    assert aged.check("3.6") == {"etcd.downgrade_open critical m1"}
-    aged.nodes.cli("snapshot", "save")
-    assert aged.nodes.cli("drill", "run", "-o", "json").document["is_restorable"]
-    aged.ask_downgrade("CANCEL", "3.4")
-    assert aged.check("3.6") == set()
-    aged.run(old)
-
-    aged.ask_downgrade("ENABLE", "3.4")
-    aged.ends_on(old, 1, "invalid downgrade")
-    aged.run(new)
-    aged.ask_downgrade("CANCEL", "3.4")
-    aged.run(old)
-    assert aged.has_its_data
+    upgrade.renew_raft_snapshots(middle)
+    upgrade.assert_upgrades(new)
 
 
-def test_36_does_not_start_on_what_a_snapshot_of_37_left_in_35(tmp_path: Path, cluster_of: Lend) -> None:
-    """Its storage version stays 3.7, so 3.7 is the only release that can follow."""
-    old, new = etcd("3.5", since=26), etcd("3.7")
-    with aged_cluster(tmp_path / "before", new) as before:
-        before.wait_for_status(storage_version="3.7")  # for its first seconds a new cluster goes by the release before
-        file = before.snapshot(new)
-    aged = cluster_of(old)
-    aged.restore(file, tool=old, binaries=old)
+def test_3_5_does_not_restart_while_a_downgrade_is_enabled(start_cluster: StartCluster) -> None:
+    """The downgrade can be canceled on 3.5 before a restart, or on 3.6 afterward. Snapshots stay restorable."""
+    old = etcd("3.5")
+    new = etcd("3.6")
+    upgrade = start_cluster(old)
 
-    assert aged.check("3.6") == {"upgrade.storage_version critical m1"}
-    assert "upgrade.storage_version warning m1" in aged.check("3.7")
-    aged.ends_on(etcd("3.6"), 1, 'version \\"3.7.0\\" is not supported')
-    aged.run(new)
-    assert aged.has_its_data
+    upgrade.request_downgrade("ENABLE", "3.4")
+    assert upgrade.check("3.6") == {UpgradeFinding("etcd.downgrade_open", "critical", ("m1",))}
+    upgrade.nodes.cli("snapshot", "save")
+    assert upgrade.nodes.cli("drill", "run", "-o", "json").document["is_restorable"]
+    upgrade.request_downgrade("CANCEL", "3.4")
+    assert upgrade.check("3.6") == set()
+    upgrade.rolling_restart(old)
 
-
-@pytest.mark.parametrize("written", EtcdSettingSource)
-def test_renamed_setting_ends_37_as_a_flag_and_is_off_elsewhere(cluster_of: Lend, written: EtcdSettingSource) -> None:
-    """3.6 knows both names, so it gets the new one before the upgrade."""
-    old, new, interval = etcd("3.6"), etcd("3.7"), "corrupt-check-time-interval"
-    aged, severity = cluster_of(old), "critical" if written is EtcdSettingSource.FLAG else "warning"
-    for name, named in (("", set()), ("experimental-", {f"upgrade.setting_gone {severity} m1"})):
-        aged.configure({f"{name}corrupt-check-time": "30m"}, written)
-        aged.run(old)
-        assert (aged.check("3.7"), aged.started_with(interval)) == (named, "30m0s")
-
-    if written is EtcdSettingSource.FLAG:
-        aged.ends_on(new, 2, "flag provided but not defined: -experimental-corrupt-check-time")
-    else:
-        aged.run(new)
-        assert aged.started_with(interval) == "0s"
-
-    aged.configure({"corrupt-check-time": "30m"}, written)
-    aged.run(new)
-    assert (aged.started_with(interval), aged.has_its_data) == ("30m0s", True)
+    upgrade.request_downgrade("ENABLE", "3.4")
+    upgrade.assert_fails_to_start(old, "invalid downgrade", status=1)
+    upgrade.rolling_restart(new)
+    upgrade.request_downgrade("CANCEL", "3.4")
+    upgrade.rolling_restart(old)
+    assert upgrade.is_data_intact
 
 
-@pytest.mark.parametrize(("running", "coming"), [("3.5", "3.6"), ("3.6", "3.7")])
-def test_member_that_was_just_added_is_no_accident(cluster_of: Lend, running: str, coming: str) -> None:
-    """Neither the newest raft snapshot nor any other member knows of it, and before its first start it has no name."""
-    aged = cluster_of(etcd(running), flags=["--strict-reconfig-check=false"])
-    aged.renew_raft_snapshots(etcd(running))
-
-    new_member(aged.cluster, "m2")
-
-    assert aged.check(coming) == set()
-
-
-def test_old_program_starts_again_while_one_member_runs_it(cluster_of: Lend) -> None:
+def test_3_6_does_not_start_after_a_3_7_snapshot_is_restored_on_3_5(
+    tmp_path: Path, start_cluster: StartCluster
+) -> None:
+    """The storage version stays at 3.7, so the only possible upgrade is to 3.7."""
     old = etcd("3.5", since=26)
-    aged = cluster_of(old, size=2)
+    new = etcd("3.7")
+    with upgrade_cluster(tmp_path / "before", new) as before:
+        before.wait_for_status(storage_version="3.7")  # A new cluster briefly uses the previous version.
+        file = before.snapshot(new)
+    upgrade = start_cluster(old)
+    upgrade.restore(file, tool=old, binaries=old)
 
-    aged.run(etcd("3.6"), "m1")
-    half_way = aged.status()
-    assert (half_way["stage"], half_way["back_to"], aged.open_ways()) == ("under-way", "3.5", ["old-program"])
+    assert upgrade.check("3.6") == {UpgradeFinding("upgrade.storage_version", "critical", ("m1",))}
+    assert UpgradeFinding("upgrade.storage_version", "warning", ("m1",)) in upgrade.check("3.7")
+    upgrade.assert_fails_to_start(etcd("3.6"), 'version \\"3.7.0\\" is not supported', status=1)
+    upgrade.rolling_restart(new)
+    assert upgrade.is_data_intact
 
-    aged.run(old, "m1")
-    assert (aged.status()["stage"], aged.has_its_data) == ("settled", True)
+
+@pytest.mark.parametrize("source", EtcdSettingSource)
+def test_3_7_rejects_a_renamed_flag_but_ignores_it_in_a_variable_or_file(
+    start_cluster: StartCluster, source: EtcdSettingSource
+) -> None:
+    """etcd 3.6 accepts both names, so the setting can be renamed before the upgrade."""
+    old = etcd("3.6")
+    new = etcd("3.7")
+    interval = "corrupt-check-time-interval"
+    upgrade = start_cluster(old)
+    severity = "critical" if source is EtcdSettingSource.FLAG else "warning"
+
+    upgrade.configure({"corrupt-check-time": "30m"}, source)
+    upgrade.rolling_restart(old)
+    assert upgrade.check("3.7") == set()
+    assert upgrade.logged_setting(interval) == "30m0s"
+
+    upgrade.configure({"experimental-corrupt-check-time": "30m"}, source)
+    upgrade.rolling_restart(old)
+    assert upgrade.check("3.7") == {UpgradeFinding("upgrade.setting_gone", severity, ("m1",))}
+    assert upgrade.logged_setting(interval) == "30m0s"
+
+    if source is EtcdSettingSource.FLAG:
+        upgrade.assert_fails_to_start(new, "flag provided but not defined: -experimental-corrupt-check-time", status=2)
+    else:
+        upgrade.rolling_restart(new)
+        assert upgrade.logged_setting(interval) == "0s"
+
+    upgrade.configure({"corrupt-check-time": "30m"}, source)
+    upgrade.rolling_restart(new)
+    assert upgrade.logged_setting(interval) == "30m0s"
+    assert upgrade.is_data_intact
+
+
+@pytest.mark.parametrize(("running", "target"), [("3.5", "3.6"), ("3.6", "3.7")])
+def test_check_does_not_report_a_newly_added_member_as_stale(
+    start_cluster: StartCluster, running: str, target: str
+) -> None:
+    """The new member is not in the latest Raft snapshot, and it has no name until its first start."""
+    upgrade = start_cluster(etcd(running), flags=["--strict-reconfig-check=false"])
+    upgrade.renew_raft_snapshots(etcd(running))
+
+    new_member(upgrade.cluster, "m2")
+
+    assert upgrade.check(target) == set()
+
+
+def test_can_roll_back_to_the_old_binary_while_one_member_still_runs_it(start_cluster: StartCluster) -> None:
+    old = etcd("3.5", since=26)
+    upgrade = start_cluster(old, size=2)
+
+    upgrade.rolling_restart(etcd("3.6"), "m1")
+    status = upgrade.status()
+    assert status["stage"] == "under-way"
+    assert status["back_to"] == "3.5"
+    assert upgrade.rollback_paths() == ["old-program"]
+
+    upgrade.rolling_restart(old, "m1")
+    assert upgrade.status()["stage"] == "settled"
+    assert upgrade.is_data_intact
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "refusal"),
+    ("old", "new", "error_message"),
     [
         pytest.param("3.5", "3.6", "invalid downgrade", id="from 3.6"),
         pytest.param("3.6", "3.7", 'version \\"3.7.0\\" is not supported', marks=MATRIX, id="from 3.7"),
     ],
 )
-def test_downgrade_leads_back_once_all_go_by_the_new_one(cluster_of: Lend, old: str, new: str, refusal: str) -> None:
-    """The old program alone is refused then, which does no harm. `upgrade status` says when it may be started."""
-    aged = cluster_of(etcd(old))
-    aged.run(etcd(new))
-    aged.wait_for_status(cluster_version=new, storage_version=new)
-    assert aged.open_ways("--to", old) == ["downgrade"]
-    aged.ends_on(etcd(old), 1, refusal)
+def test_rollback_requires_a_downgrade_after_all_members_are_upgraded(
+    start_cluster: StartCluster, old: str, new: str, error_message: str
+) -> None:
+    """Until then, the old binary exits without causing damage. `upgrade status` shows when it can be started."""
+    upgrade = start_cluster(etcd(old))
+    upgrade.rolling_restart(etcd(new))
+    upgrade.wait_for_status(cluster_version=new, storage_version=new)
+    assert upgrade.rollback_paths("--to", old) == ["downgrade"]
+    upgrade.assert_fails_to_start(etcd(old), error_message, status=1)
 
-    aged.run(etcd(new))
-    aged.ask_downgrade("ENABLE", old)
-    assert aged.wait_for_status(cluster_version=old, storage_version=old)["stage"] == "going-back"
-    assert aged.open_ways("--to", old) == ["old-program"]
+    upgrade.rolling_restart(etcd(new))
+    upgrade.request_downgrade("ENABLE", old)
+    assert upgrade.wait_for_status(cluster_version=old, storage_version=old)["stage"] == "going-back"
+    assert upgrade.rollback_paths("--to", old) == ["old-program"]
 
-    aged.run(etcd(old))
-    aged.first.wait_until(lambda: aged.status()["stage"] == "settled", deadline_seconds=60)
-    assert aged.has_its_data
+    upgrade.rolling_restart(etcd(old))
+    upgrade.first.wait_until(lambda: upgrade.status()["stage"] == "settled", deadline_seconds=60)
+    assert upgrade.is_data_intact
 
 
-def rehearse(aged: AgedCluster) -> tuple[dict[str, Any], dict[str, bool | None]]:
-    """Run the command with etcd 3.6 at hand; return its answer, which is as documented, and which steps passed."""
-    aged.nodes.document["tools"]["directories"] = [str(etcd("3.6").etcd.parent)]
-    aged.nodes.write()
-    aged.describe()
-    document = aged.nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
+def rehearse(upgrade: UpgradeCluster) -> tuple[dict[str, Any], dict[str, bool | None]]:
+    """Rehearse an upgrade to 3.6. Return the output, checked against the documented format, and each step's result."""
+    upgrade.nodes.document["tools"]["directories"] = [str(etcd("3.6").etcd.parent)]
+    upgrade.nodes.write()
+    upgrade.write_node_files()
+    document = upgrade.nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
     assert list(differences(examples()["upgrade rehearse"], document)) == []
     return document, {step["name"]: step["passed"] for step in document["steps"]}
 
 
 @needs_namespaces
-def test_rehearsal_passes_while_the_member_is_written_to(cluster_of: Lend) -> None:
-    """Its copy fits together although nothing stood still, and the cluster of three goes on."""
-    aged = cluster_of(etcd("3.5", since=26), size=3)
-    with LoadWriter(aged.cluster, seed=1) as load:
+def test_rehearsal_passes_under_write_load(start_cluster: StartCluster) -> None:
+    """The copy of the running member is consistent, and the cluster keeps accepting writes."""
+    upgrade = start_cluster(etcd("3.5", since=26), size=3)
+    with LoadWriter(upgrade.cluster, seed=1) as load:
         load.wait_for(200)
-        document, steps = rehearse(aged)
+        document, steps = rehearse(upgrade)
         load.wait_for(400)
 
-    assert (document["passed"], steps) == (True, dict.fromkeys(("copy", "start", "serve", "data"), True))
+    assert document["passed"] is True
+    assert steps == dict.fromkeys(("copy", "start", "serve", "data"), True)
     assert {"cert-file", "key-file"} <= set(document["replaced_settings"])
 
 
 @needs_namespaces
-def test_rehearsal_says_why_a_release_does_not_start(cluster_of: Lend) -> None:
-    """What a restored snapshot hides: a health probe of 3.4 in the log, and a flag of the node."""
-    aged = cluster_of(etcd("3.4"))
+def test_rehearsal_reports_why_the_new_release_does_not_start(start_cluster: StartCluster) -> None:
+    """Restoring a snapshot would reveal neither cause: a 3.4 health probe in the WAL, or a removed flag."""
+    upgrade = start_cluster(etcd("3.4"))
     for flags, reason in (({}, "disallowed v2 WAL"), ({"enable-v2": "false"}, "-enable-v2")):
-        aged.configure(flags)
-        aged.run(etcd("3.5", since=26))
+        upgrade.configure(flags)
+        upgrade.rolling_restart(etcd("3.5", since=26))
 
-        document, steps = rehearse(aged)
+        document, steps = rehearse(upgrade)
 
         assert steps == {"copy": True, "start": False}
         assert reason in document["steps"][-1]["detail"]
 
 
 @needs_namespaces
-def test_copy_has_no_way_out_and_a_full_disk_says_nothing_of_the_release(tmp_path: Path) -> None:
-    """It has its member's id and knows its peers. Where the disk is full, "do not upgrade" is the wrong advice."""
-    program, data = tmp_path / "etcd", tmp_path / "copy.etcd"
+def test_rehearsal_has_no_network_and_reports_a_full_disk_as_a_local_error(tmp_path: Path) -> None:
+    """The copy must be isolated, because it has a real member's ID and peer URLs.
+
+    A full disk is not the new release's fault, so it must not result in advice against the upgrade.
+    """
+    program = tmp_path / "etcd"
+    data = tmp_path / "copy.etcd"
     network = "sed -n 's/^ *\\([a-z0-9]*\\):.*/device \\1/p' /proc/net/dev\ncat /proc/net/route"
     program.write_text(f"#!/bin/sh\n{network}\necho 'panic: write db: no space left on device'\nexit 2\n")
     program.chmod(0o700)
@@ -396,63 +460,65 @@ def test_copy_has_no_way_out_and_a_full_disk_says_nothing_of_the_release(tmp_pat
 
     with NetworkNamespaceHost(SystemClock()).run(program, data, SettingsBySource(), force_new_cluster=False) as member:
         with pytest.raises(LocalStorageFull):
-            wait_for("the end of the copy", lambda: member.exit_status is not None, seconds=60)
+            wait_for("the copy to exit", lambda: member.exit_status is not None, seconds=60)
         log = list(member.log())
 
     assert [line for line in log if line.startswith("device")] == ["device lo"]
-    assert log[-2].startswith("Iface"), "the table of routes has its heading alone"
+    assert log[-2].startswith("Iface"), "the routing table must be empty"
 
 
 @needs_namespaces
-@pytest.mark.skipif(os.geteuid() != 0, reason="others get their namespace from this kernel, or none at all")
-def test_namespace_that_cannot_be_used_says_nothing_of_the_release(cluster_of: Lend) -> None:
-    """Root without capabilities, as in many containers, gets a user namespace into which nobody may be mapped."""
-    aged = cluster_of(etcd("3.5", since=26))
-    aged.nodes.document["tools"]["directories"] = [str(etcd("3.6").etcd.parent)]
-    aged.nodes.write()
-    words = ["upgrade", "rehearse", "--to", "3.6", "--from", str(aged.first.data_dir)]
-    command = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable, "-m", "etcd_dr.cli", *words]
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can get a user namespace that is unusable")
+def test_rehearsal_reports_an_unusable_namespace_as_a_tool_failure(start_cluster: StartCluster) -> None:
+    """Root without capabilities, as in many containers, can create a user namespace but cannot map a user into it."""
+    upgrade = start_cluster(etcd("3.5", since=26))
+    upgrade.nodes.document["tools"]["directories"] = [str(etcd("3.6").etcd.parent)]
+    upgrade.nodes.write()
+    arguments = ["upgrade", "rehearse", "--to", "3.6", "--from", str(upgrade.first.data_dir)]
+    command = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable, "-m", "etcd_dr.cli", *arguments]
 
-    done = subprocess.run(command, cwd=aged.nodes.directory, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, cwd=upgrade.nodes.directory, capture_output=True, text=True, check=False)
 
-    assert (done.returncode, done.stdout) == (ToolFailed.exit_status, "")
-    assert "network namespace" in done.stderr
-
-
-PLACES = [DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS]
+    assert result.returncode == ToolFailed.exit_status
+    assert result.stdout == ""
+    assert "network namespace" in result.stderr
 
 
-def test_static_pods_are_checked_for_a_release_of_kubernetes(
+ALL_SOURCES = [DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS]
+
+
+def test_checks_static_pods_for_a_kubernetes_release(
     static_pod_control_plane: Callable[..., Plane], tmp_path: Path
 ) -> None:
-    """A node that is down is named with its reason, and the flags of its member are all that is known of it."""
+    """If a node is unreachable over SSH, the check reports the reason and inspects only the member's database."""
     plane = static_pod_control_plane(size=3)
-    nodes = _described(plane, tmp_path)
+    nodes = _configure_nodes(plane, tmp_path)
 
-    whole = nodes.cli("upgrade", "check", "--to", "1.34", "-o", "json").document
+    complete = nodes.cli("upgrade", "check", "--to", "1.34", "-o", "json").document
     plane.hosts["m2"].cut()
-    without_one = nodes.cli("upgrade", "check", "--to", "1.34", "-o", "json").document
+    degraded = nodes.cli("upgrade", "check", "--to", "1.34", "-o", "json").document
 
-    assert whole["coming"]["brought_by"] == "Kubernetes 1.34"
-    assert _seen(whole) == dict.fromkeys(("m1", "m2", "m3"), PLACES)
-    assert whole["not_looked_at"] == []
-    assert _seen(without_one) == {"m1": PLACES, "m2": [DATABASE], "m3": PLACES}
+    assert complete["coming"]["brought_by"] == "Kubernetes 1.34"
+    assert _inspected_sources(complete) == dict.fromkeys(("m1", "m2", "m3"), ALL_SOURCES)
+    assert complete["not_looked_at"] == []
+    assert _inspected_sources(degraded) == {"m1": ALL_SOURCES, "m2": [DATABASE], "m3": ALL_SOURCES}
     assert all(
-        "cannot inspect the member's node: cannot connect over ssh" in each["reason"]
-        for each in without_one["not_looked_at"]
+        "cannot inspect the member's node: cannot connect over ssh" in entry["reason"]
+        for entry in degraded["not_looked_at"]
     )
 
 
-def test_unit_with_its_log_apart_is_read_and_rehearsed_and_stays_as_it_is(
+def test_checks_and_rehearses_a_systemd_member_with_a_separate_wal_directory(
     systemd_control_plane: Callable[..., Plane], tmp_path: Path
 ) -> None:
-    """etcd stands still while its files are read, so that every difference would be ours."""
+    """LogDiagnosis must not modify the files. etcd is suspended during the read, so only etcd-dr could change them."""
     log = tmp_path / "log"
     plane = systemd_control_plane(size=1, flags=(f"--wal-dir={log}",))
-    nodes = _described(plane, tmp_path)
+    nodes = _configure_nodes(plane, tmp_path)
     nodes.document["tools"] = {"directories": [str(etcd("3.6").etcd.parent)]}
     nodes.write()
-    [member], [node] = plane.cluster.members, plane.control.nodes
+    [member] = plane.cluster.members
+    [node] = plane.control.nodes
 
     process = psutil.Process(member.pid)
     process.suspend()
@@ -463,41 +529,45 @@ def test_unit_with_its_log_apart_is_read_and_rehearsed_and_stays_as_it_is(
     checked = nodes.cli("upgrade", "check", "--to", "3.6", "-o", "json").document
     rehearsed = nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
 
-    assert (records.read_errors, after) == ({}, before)
-    assert _seen(checked) == {"m1": PLACES}
-    assert (rehearsed["passed"], rehearsed["source"]) == (True, "member m1")
+    assert records.read_errors == {}
+    assert after == before
+    assert _inspected_sources(checked) == {"m1": ALL_SOURCES}
+    assert rehearsed["passed"] is True
+    assert rehearsed["source"] == "member m1"
 
 
-def test_talos_is_checked_as_far_as_the_role_may_read(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
-    """Reading files takes os:admin. Where etcd does not run, its node tells all but the database."""
-    double = talos_double(release="1.10.9")
-    site = Site(double, tmp_path)
+def test_check_on_talos_inspects_the_sources_that_the_role_can_read(
+    talos_double: Callable[..., TalosDouble], tmp_path: Path
+) -> None:
+    """LogDiagnosis files requires os:admin. If etcd is down, every source except the database is still available."""
+    simulator = talos_double(release="1.10.9")
+    harness = Site(simulator, tmp_path)
 
-    whole = site("upgrade", "check", "--to", "1.12", "-o", "json").document
-    site.cluster["talos"]["config_file"] = str(double.talosconfig("reader", roles=[READER]))
-    as_reader = site("upgrade", "check", "--to", "1.12", "-o", "json").document
-    site.cluster["talos"]["config_file"] = str(double.talosconfig("recovery"))
-    double.machines[1].faults.etcd_crashes_with = "panic: no"
-    psutil.Process(double.machines[1].etcd.process.pid).kill()
-    without_one = site("upgrade", "check", "--to", "1.12", "-o", "json").document
+    complete = harness("upgrade", "check", "--to", "1.12", "-o", "json").document
+    harness.cluster["talos"]["config_file"] = str(simulator.talosconfig("reader", roles=[READER]))
+    as_reader = harness("upgrade", "check", "--to", "1.12", "-o", "json").document
+    harness.cluster["talos"]["config_file"] = str(simulator.talosconfig("recovery"))
+    simulator.machines[1].faults.etcd_crashes_with = "panic: no"
+    psutil.Process(simulator.machines[1].etcd.process.pid).kill()
+    degraded = harness("upgrade", "check", "--to", "1.12", "-o", "json").document
 
     names = ("talos-1", "talos-2", "talos-3")
-    assert whole["coming"]["brought_by"] == "Talos 1.12"
-    assert _seen(whole) == dict.fromkeys(names, PLACES)
-    assert _seen(as_reader) == {name: [RAFT_SNAPSHOT, SETTINGS] for name in names}
-    reasons = {each["what"]: each["reason"] for each in as_reader["not_looked_at"]}
+    assert complete["coming"]["brought_by"] == "Talos 1.12"
+    assert _inspected_sources(complete) == dict.fromkeys(names, ALL_SOURCES)
+    assert _inspected_sources(as_reader) == {name: [RAFT_SNAPSHOT, SETTINGS] for name in names}
+    reasons = {entry["what"]: entry["reason"] for entry in as_reader["not_looked_at"]}
     assert "requires the role os:etcd:backup" in reasons[DATABASE]
     assert "requires the role os:admin" in reasons[LOG]
-    assert _seen(without_one)["talos-2"] == PLACES[1:]
+    assert _inspected_sources(degraded)["talos-2"] == ALL_SOURCES[1:]
 
 
-def _described(plane: Plane, directory: Path) -> Nodes:
-    """Return the command with a configuration that has a way to these nodes."""
+def _configure_nodes(plane: Plane, directory: Path) -> Nodes:
+    """Configure etcd-dr with access to the control plane's nodes."""
     nodes = Nodes(plane.cluster, directory)
     nodes.document["clusters"][0]["control_plane"] = plane.section()
-    nodes.write()
+    use_long_timeouts(nodes)
     return nodes
 
 
-def _seen(document: dict[str, Any]) -> dict[str, list[str]]:
-    return {each["member"]: each["seen"] for each in document["members"]}
+def _inspected_sources(document: dict[str, Any]) -> dict[str, list[str]]:
+    return {entry["member"]: entry["seen"] for entry in document["members"]}

@@ -1,8 +1,7 @@
-"""The double of a Talos control plane as pytest fixtures; loaded for the whole suite, started where a test asks for it.
+"""Fixtures for the Talos API simulator, available to all tests.
 
-- `talos_double(nodes=1, ...)` makes one of the test's own, with the fields of TalosSettings; `shared_talos` is one of
-  three nodes for tests that leave it as it was.
-- Its etcd is what `etcd_binaries` says, so `every_etcd` works here too. Restores need etcdutl: 3.5 or later.
+The simulator runs the etcd from `etcd_binaries`, so the `every_etcd` mark applies. Restores require etcdutl (etcd 3.5
+or later).
 """
 
 from __future__ import annotations
@@ -21,27 +20,27 @@ from real.peers.talos import TalosDouble, TalosRelease, TalosSettings
 
 @pytest.fixture
 def talos_double(etcd_binaries: EtcdBinaries) -> Iterator[Callable[..., TalosDouble]]:
-    """Make doubles of this test's own: `talos_double(nodes=1, release="1.9.5", start="unbootstrapped")`."""
+    """A factory for simulators that last for one test. It takes TalosSettings fields, with `release` as a string."""
     with contextlib.ExitStack() as stack:
-        yield lambda **settings: stack.enter_context(_running(etcd_binaries, **settings))
+        yield lambda **settings: stack.enter_context(_run_simulator(etcd_binaries, **settings))
 
 
 @pytest.fixture(scope="module")
-def _talos_of_file(etcd_binaries: EtcdBinaries) -> Iterator[TalosDouble]:
-    with _running(etcd_binaries) as double:
-        yield double
+def _module_talos(etcd_binaries: EtcdBinaries) -> Iterator[TalosDouble]:
+    with _run_simulator(etcd_binaries) as simulator:
+        yield simulator
 
 
 @pytest.fixture
-def shared_talos(_talos_of_file: TalosDouble) -> TalosDouble:
-    """Three healthy nodes shared by the tests of a file: turn no faults that you do not turn back, and leave the members."""
-    _talos_of_file.wait_until_healthy()
-    return _talos_of_file
+def shared_talos(_module_talos: TalosDouble) -> TalosDouble:
+    """Three healthy nodes shared by a test module. Clear any faults that you inject, and do not change the members."""
+    _module_talos.wait_until_healthy()
+    return _module_talos
 
 
 @contextlib.contextmanager
-def _running(binaries: EtcdBinaries, *, release: str = "1.13.9", **settings: Any) -> Iterator[TalosDouble]:
+def _run_simulator(binaries: EtcdBinaries, *, release: str = "1.13.9", **settings: Any) -> Iterator[TalosDouble]:
     with tempfile.TemporaryDirectory(prefix="etcd-dr-talos-", ignore_cleanup_errors=True) as directory:
-        whole = TalosSettings(binaries=binaries, release=TalosRelease.parse(release), **settings)
-        with TalosDouble(Path(directory), settings=whole) as double:
-            yield double
+        talos_settings = TalosSettings(binaries=binaries, release=TalosRelease.parse(release), **settings)
+        with TalosDouble(Path(directory), settings=talos_settings) as simulator:
+            yield simulator

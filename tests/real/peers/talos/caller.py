@@ -1,4 +1,4 @@
-"""A bare client of the machine API, for what a person does with talosctl: one connection for each call."""
+"""A minimal machine API client, which tests use in place of talosctl. Each call opens a new connection."""
 
 from __future__ import annotations
 
@@ -12,37 +12,39 @@ from grpclib.client import Channel
 from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2
 from real.peers.talos.node import API_PORT
 
-_SECONDS = 60.0
+_TIMEOUT_SECONDS = 60.0
 _CHUNK_BYTES = 64 * 1024
 
 
 class Caller:
-    """Calls one address; every method raises grpclib's GRPCError as it comes."""
+    """A client for one node. Failed calls raise grpclib's GRPCError."""
 
     def __init__(self, address: str, *, context: ssl.SSLContext) -> None:
         self._address = address
         self._context = context
 
     def call(self, method: str, request: Any = None) -> Any:
-        """Return the answer; where either side is a stream, it is a list."""
+        """Call a gRPC method and return its response. Streamed requests and responses are lists."""
 
         async def run() -> Any:
             with closing(Channel(self._address, API_PORT, ssl=self._context)) as channel:
-                bound = getattr(machine_grpc.MachineServiceStub(channel), method)
-                return await bound(bound.request_type() if request is None else request, timeout=_SECONDS)
+                stub_method = getattr(machine_grpc.MachineServiceStub(channel), method)
+                return await stub_method(
+                    stub_method.request_type() if request is None else request, timeout=_TIMEOUT_SECONDS
+                )
 
         return asyncio.run(run())
 
     def content(self, method: str) -> bytes:
-        """Return what a stream of `common.Data` carries, as one."""
+        """Return the concatenated payload of a `common.Data` stream."""
         return b"".join(part.bytes for part in self.call(method))
 
     def upload(self, snapshot: bytes) -> None:
         starts = range(0, len(snapshot), _CHUNK_BYTES)
-        self.call("EtcdRecover", [common_pb2.Data(bytes=snapshot[at : at + _CHUNK_BYTES]) for at in starts])
+        self.call("EtcdRecover", [common_pb2.Data(bytes=snapshot[offset : offset + _CHUNK_BYTES]) for offset in starts])
 
 
 def reset_of(*labels: str) -> machine_pb2.ResetRequest:
-    """Return the request that wipes these partitions, and reboots."""
+    """Return a request to wipe these partitions and reboot."""
     specs = [machine_pb2.ResetPartitionSpec(label=label, wipe=True) for label in labels]
     return machine_pb2.ResetRequest(reboot=True, system_partitions_to_wipe=specs)

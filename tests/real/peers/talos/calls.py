@@ -1,11 +1,11 @@
-"""What a call to the machine API carries, how it is refused, and what the node's logs say of it.
+"""Machine API calls, their errors, and the log lines that they produce.
 
-- An error without a status of its own is Unknown in Go's gRPC, and so it is here: `unknown("…")`.
-- machined writes three lines of every call before it answers, and apid one, each with the node's own time and the
-  metadata that the caller sent. Seen on a node of 1.4.6 (siderolabs/talos#7439); for the rest the source decides:
-  pkg/grpc middleware log, authz and auth/unix, services/machined.go and internal/app/apid, read at v1.13.9.
-- A node that is no container has a dashboard on its console, which asks nine questions every five seconds: what matters in
-  machined's log soon lies far up.
+- As in grpc-go, an error without a gRPC status is reported as Unknown.
+- Before responding, machined logs three lines per call and apid logs one, with the node's time and the caller's
+  metadata. This was observed on Talos 1.4.6 (siderolabs/talos#7439). The details follow the source at v1.13.9: the
+  pkg/grpc middleware (log, authz and auth/unix), services/machined.go and internal/app/apid.
+- Except in container mode, the console dashboard makes nine calls every five seconds. These quickly push the relevant
+  lines out of the tail of machined's log.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from real.peers.talos.node import API_PORT, Node
 from real.peers.talos.roles import READER, allowed_roles
 
 
-class Refusal(Exception):
-    """A call ends with this status and these words."""
+class CallError(Exception):
+    """Fails a call with a gRPC status and message."""
 
     def __init__(self, status: Status, message: str) -> None:
         super().__init__(message)
@@ -33,14 +33,14 @@ class Refusal(Exception):
         self.go_code = "".join(word.capitalize() for word in status.name.split("_"))
 
 
-def unknown(message: str) -> Refusal:
-    """Return the refusal that an error without a gRPC status becomes."""
-    return Refusal(Status.UNKNOWN, message)
+def unknown(message: str) -> CallError:
+    """Return the equivalent of a Go error that has no gRPC status."""
+    return CallError(Status.UNKNOWN, message)
 
 
-def not_modelled(what: str) -> Refusal:
-    """Return the refusal of what a real node would do, and etcd-dr must never ask for."""
-    return Refusal(Status.UNIMPLEMENTED, f"the double does not do this: {what}")
+def not_simulated(operation: str) -> CallError:
+    """Return the error for an operation that real Talos supports, but that etcd-dr must never request."""
+    return CallError(Status.UNIMPLEMENTED, f"not supported by the Talos API simulator: {operation}")
 
 
 NOT_AUTHORIZED = "not authorized"
@@ -48,10 +48,7 @@ NOT_AUTHORIZED = "not authorized"
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """Who calls what: the name of the method, and the roles from the caller's certificate.
-
-    `path` is the method's full name, and `metadata` what the caller sent with the call.
-    """
+    """An incoming call. `roles` come from the client certificate, and `path` is the full gRPC method name."""
 
     method: str
     roles: frozenset[str]
@@ -60,60 +57,75 @@ class Call:
     user_agent: str = ""
 
 
-_EVERY = timedelta(seconds=5)
-_OF_THE_DASHBOARD = "LoadAvg Memory SystemStat CPUFreqStats CPUInfo NetworkDeviceStats DiskStats Processes ServiceList"
-_FROM_GO = "grpc-go/1.81.1"
+_DASHBOARD_INTERVAL = timedelta(seconds=5)
+_DASHBOARD_CALLS = (
+    "LoadAvg",
+    "Memory",
+    "SystemStat",
+    "CPUFreqStats",
+    "CPUInfo",
+    "NetworkDeviceStats",
+    "DiskStats",
+    "Processes",
+    "ServiceList",
+)
+_GO_USER_AGENT = "grpc-go/1.81.1"
 
 
 @contextmanager
-def written_down(node: Node, call: Call, *, kind: str) -> Iterator[None]:
-    """Write the lines of a call once it has been answered or refused; `kind` is `unary` or `stream`."""
-    begun, told = time.monotonic(), ("OK", "Success")
+def log_call(node: Node, call: Call, *, kind: str) -> Iterator[None]:
+    """Log a call after it succeeds or fails. `kind` is `unary` or `stream`."""
+    started = time.monotonic()
+    outcome = ("OK", "Success")
     try:
         yield
-    except Refusal as refusal:
-        told = refusal.go_code, _as_go_error(refusal)
+    except CallError as error:
+        outcome = error.go_code, _as_go_error(error)
         raise
     except asyncio.CancelledError:
-        told = "Unknown", "context canceled"
+        outcome = "Unknown", "context canceled"
         raise
     finally:
-        code, message = told
-        took = f"{(time.monotonic() - begun) * 1000:.6f}ms"
-        line = f"{code} [{call.path}] {took} {kind} {message}"
-        _authorize(node, call, service="apid", is_allowed=message != _REFUSED)
-        sent = {"content-type": "application/grpc", **dict(call.metadata)}
-        roles = {"talos-role": ",".join(sorted(call.roles)), "user-agent": _FROM_GO}
-        node.log(f"{line} ({_pairs({':authority': 'localhost', **sent, **roles})})", prefix="machined ")
+        code, message = outcome
+        elapsed = f"{(time.monotonic() - started) * 1000:.6f}ms"
+        line = f"{code} [{call.path}] {elapsed} {kind} {message}"
+        _log_authorization(node, call, service="apid", is_allowed=message != _PERMISSION_DENIED)
+        metadata = {"content-type": "application/grpc", **dict(call.metadata)}
+        roles = {"talos-role": ",".join(sorted(call.roles)), "user-agent": _GO_USER_AGENT}
+        node.log(f"{line} ({_format_metadata({':authority': 'localhost', **metadata, **roles})})", prefix="machined ")
         address = f"{node.address}:{API_PORT}"
-        node.log_of_apid(f"{line} ({_pairs({':authority': address, **sent, 'user-agent': call.user_agent})})")
+        node.log_apid(
+            f"{line} ({_format_metadata({':authority': address, **metadata, 'user-agent': call.user_agent})})"
+        )
 
 
-def write_for_dashboard(node: Node, length: timedelta) -> None:
-    """Write what the dashboard has machined write in a time of that length, which ends now."""
+def log_dashboard_calls(node: Node, duration: timedelta) -> None:
+    """Log the calls that the console dashboard would have made during the last `duration`."""
     if node.settings.mode == "container":
         return
-    for round_ in range(length // _EVERY, 0, -1):
-        for name in _OF_THE_DASHBOARD.split():
+    for round_ in range(duration // _DASHBOARD_INTERVAL, 0, -1):
+        for name in _DASHBOARD_CALLS:
             call = Call(name, frozenset({READER}), path=f"/machine.MachineService/{name}")
-            _authorize(node, call, service="dashboard", ago=round_ * _EVERY)
-            told = {":authority": "localhost", "content-type": "application/grpc", "talos-role": READER}
-            line = f"OK [{call.path}] 412.305µs unary Success ({_pairs(told | {'user-agent': _FROM_GO})})"
-            node.log(line, prefix="machined ", ago=round_ * _EVERY)
+            _log_authorization(node, call, service="dashboard", ago=round_ * _DASHBOARD_INTERVAL)
+            metadata = {":authority": "localhost", "content-type": "application/grpc", "talos-role": READER}
+            line = f"OK [{call.path}] 412.305µs unary Success ({_format_metadata(metadata | {'user-agent': _GO_USER_AGENT})})"
+            node.log(line, prefix="machined ", ago=round_ * _DASHBOARD_INTERVAL)
 
 
-_REFUSED = f"rpc error: code = PermissionDenied desc = {NOT_AUTHORIZED}"
+_PERMISSION_DENIED = f"rpc error: code = PermissionDenied desc = {NOT_AUTHORIZED}"
 
 
-def _as_go_error(refusal: Refusal) -> str:
-    """Return what Go prints of an error: one without a status of its own is only its text."""
-    if refusal.status is Status.UNKNOWN:
-        return refusal.message
-    return f"rpc error: code = {refusal.go_code} desc = {refusal.message}"
+def _as_go_error(error: CallError) -> str:
+    """Format an error as Go does. An error without a gRPC status has no prefix."""
+    if error.status is Status.UNKNOWN:
+        return error.message
+    return f"rpc error: code = {error.go_code} desc = {error.message}"
 
 
-def _authorize(node: Node, call: Call, *, service: str, is_allowed: bool = True, ago: timedelta = timedelta()) -> None:
-    allowed, roles = (" ".join(sorted(each)) for each in (allowed_roles(call.method, node.release), call.roles))
+def _log_authorization(
+    node: Node, call: Call, *, service: str, is_allowed: bool = True, ago: timedelta = timedelta()
+) -> None:
+    allowed, roles = (" ".join(sorted(role_set)) for role_set in (allowed_roles(call.method, node.release), call.roles))
     matched = f'authorized based on PID (1732) match with service "{service}" (allowed roles [{roles}])'
     verdict = f"authorized ([{allowed}] includes [{roles}])"
     if not is_allowed:
@@ -122,5 +134,5 @@ def _authorize(node: Node, call: Call, *, service: str, is_allowed: bool = True,
     node.log(verdict, prefix="machined/authz/authorizer ", ago=ago)
 
 
-def _pairs(metadata: dict[str, str]) -> str:
+def _format_metadata(metadata: dict[str, str]) -> str:
     return ";".join(f"{key}={metadata[key]}" for key in sorted(metadata))

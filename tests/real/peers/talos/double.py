@@ -1,11 +1,10 @@
-"""The whole control plane: nodes on addresses of their own, authorities, talosconfigs, and a thread that it all runs in.
+"""The simulated control plane, with its nodes, CAs, talosconfigs and event loop thread.
 
-`with TalosDouble(directory, settings=...) as double:` boots every machine; with `start="formed"`, the default, the
-block begins when all control planes are healthy members. At its end everything is switched off.
+Entering the context manager boots all machines, and leaving it powers them off. With the default `start="formed"`,
+entering also waits until all control-plane nodes are healthy etcd members.
 
-- A test speaks to it over the network like any client, and bends it through `machine.faults` and the methods here,
-  which may be called from any thread.
-- `wait_until` waits for a condition of the machines' own state; nothing here asks to sleep.
+Tests connect over the network like any other client. They inject faults through `machine.faults` and the simulator's
+methods, which can be called from any thread. Use `wait_until` instead of sleeping.
 """
 
 from __future__ import annotations
@@ -46,14 +45,14 @@ from real.peers.talos.talosconfig import admin_kubeconfig, machine_config, write
 
 T = TypeVar("T")
 _CALL_SECONDS = 120.0
-_LOOK_EVERY_SECONDS = 0.25
+_POLL_INTERVAL_SECONDS = 0.25
 _ELECTION_SECONDS = 30.0
 ELECTION = ("no leader", "leader changed", "request timed out", "raft proposal dropped")
-"""What etcd refuses with only because it has no leader at that moment, or another one afterwards."""
+"""The transient errors that etcd returns during a leader election."""
 
 
 class TalosDouble:
-    """A control plane under `directory`, which the caller owns and removes."""
+    """A simulated control plane. The caller owns and removes `directory`."""
 
     def __init__(self, directory: Path, *, settings: TalosSettings) -> None:
         self.directory = directory
@@ -64,9 +63,9 @@ class TalosDouble:
         self.machines: list[Machine] = []
         self._apis: dict[str, MachineApi] = {}
         self._kubernetes = KubernetesApi(lambda: [machine.node for machine in self.machines])
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
         self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="talos-double", daemon=True)
+        self._thread = threading.Thread(target=self._loop.run_forever, name="talos-simulator", daemon=True)
         self.etcd_tls = self._etcd_files("root")
         self._build()
 
@@ -82,7 +81,7 @@ class TalosDouble:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Switch everything off and end the thread."""
+        """Power off all machines and stop the thread."""
         try:
             self.run(self._switch_all_off())
         finally:
@@ -104,7 +103,7 @@ class TalosDouble:
 
     @property
     def etcd_endpoints(self) -> list[str]:
-        """The client URLs of etcd; `etcd_tls` is root's certificate for them."""
+        """The etcd client URLs. Connect with `etcd_tls`, the root user's certificate."""
         return [machine.node.client_url for machine in self.control_planes]
 
     def talosconfig(
@@ -117,15 +116,16 @@ class TalosDouble:
         valid_until: datetime | None = None,
         authority: Authority | None = None,
     ) -> Path:
-        """Write a talosconfig with a new certificate of these roles, and return its path.
+        """Write a talosconfig with a new certificate for these roles, and return its path.
 
-        An end in the past makes an expired one; another `authority` one of another cluster, whose CA it then names.
+        Set `valid_until` to a past time for an expired certificate. Set `authority` to get the certificate and CA of
+        another cluster.
         """
-        valid_until = valid_until or datetime.now(UTC) + timedelta(days=365)  # as talosctl makes them
+        valid_until = valid_until or datetime.now(UTC) + timedelta(days=365)  # The talosctl default.
         pair = (authority or self.authority).issue("", organizations=roles, valid_until=valid_until)
         return write_talosconfig(
             self.directory / f"talosconfig-{name}",
-            context="talos-double",
+            context="talos-simulator",
             ca=(authority or self.authority).certificate,
             pair=pair,
             endpoints=self.endpoints if endpoints is None else endpoints,
@@ -133,22 +133,21 @@ class TalosDouble:
         )
 
     def caller(self, machine: Machine) -> Caller:
-        """Return an administrator's bare client of a machine."""
+        """Return a machine API client with the os:admin role."""
         files = self.authority.issue("", organizations=(ADMIN,)).write(
             self.directory, "caller", ca=self.authority.certificate
         )
         return Caller(machine.address, context=client_tls(files, "h2"))
 
     def switch_off(self, machine: Machine) -> None:
-        """Cut a machine's power."""
         self.run(machine.switch_off())
 
     def reboot(self, machine: Machine) -> None:
-        """Reboot a machine and return when it answers again."""
+        """Reboot a machine and wait until its API is available."""
         self.run(machine.restart())
 
     def lose_data(self, machine: Machine) -> None:
-        """Reboot a machine with an empty EPHEMERAL, as after its disk was replaced."""
+        """Reboot a machine with empty data partitions, as if its disk had been replaced."""
 
         async def wipe() -> None:
             await machine.switch_off()
@@ -157,40 +156,40 @@ class TalosDouble:
 
         self.run(wipe())
 
-    def lead_to_kubernetes(self, url: str, administrator: TlsFiles) -> None:
-        """Put a real kube-apiserver behind port 6443 of every node; all kubelets register there."""
-        self.run(self._kubernetes.lead_to(url, administrator))
+    def forward_to_kubernetes(self, url: str, administrator: TlsFiles) -> None:
+        """Forward port 6443 of every node to a real kube-apiserver, and register all nodes there."""
+        self.run(self._kubernetes.forward_to(url, administrator))
 
-    def let_time_pass(self, length: timedelta) -> None:
-        """Make all that happened so far, in a real kube-apiserver too, so much longer ago."""
+    def advance_time(self, duration: timedelta) -> None:
+        """Simulate elapsed time by backdating all events and logs, and the timestamps from a real kube-apiserver."""
 
-        async def grow_older() -> None:
-            self._kubernetes.older += length
+        async def backdate() -> None:
+            self._kubernetes.time_offset += duration
             for machine in self.machines:
-                machine.grow_older(length)
+                machine.backdate(duration)
 
-        self.run(grow_older())
+        self.run(backdate())
 
     def kill_etcd(self, machine: Machine, *, number: signal.Signals = signal.SIGKILL) -> None:
-        """Send etcd's process a signal; Talos starts it again when it ends."""
+        """Send a signal to etcd. If the process exits, Talos restarts it."""
         process = machine.etcd.process
         if process is not None:
             self._loop.call_soon_threadsafe(process.signal, number)
 
     def put(self, key: bytes, value: bytes, *, machine: Machine | None = None) -> int:
-        """Write a key through a machine's etcd, the first one's by default, and return its revision."""
-        return self._ask_etcd(machine, lambda client: client.put(key, value))
+        """Write a key and return its revision. Uses the first control-plane node by default."""
+        return self._call_etcd(machine, lambda client: client.put(key, value))
 
     def get(self, key: bytes, *, machine: Machine | None = None) -> bytes | None:
-        """Read a key with quorum."""
-        return self._ask_etcd(machine, lambda client: client.get(key))
+        """Read a key with a linearizable read."""
+        return self._call_etcd(machine, lambda client: client.get(key))
 
     def members(self, *, machine: Machine | None = None) -> list[rpc_pb2.Member]:
-        """Return etcd's own member list."""
-        return self._ask_etcd(machine, EtcdClient.members)
+        """Return the member list directly from etcd."""
+        return self._call_etcd(machine, EtcdClient.members)
 
     def wait_until_healthy(self, *, deadline_seconds: float = 120.0) -> None:
-        """Wait until etcd is healthy on every control plane that is on, and its API server listens."""
+        """Wait until etcd is healthy and kube-apiserver is listening on every running control-plane node."""
         self.wait_until(
             lambda: all(machine.serves for machine in self.control_planes if machine.is_on),
             deadline_seconds=deadline_seconds,
@@ -201,29 +200,29 @@ class TalosDouble:
         self.wait_until(lambda: machine.etcd_history.state == state, deadline_seconds=deadline_seconds)
 
     def wait_for_event(self, machine: Machine, text: str, *, deadline_seconds: float = 60.0) -> str:
-        """Wait until an event of a machine's etcd service contains a text, and return it whole."""
+        """Wait for an etcd service event that contains `text`, and return its full message."""
 
-        def found() -> str:
+        def matching_event() -> str:
             return next((message for message in reversed(machine.etcd_history.messages) if text in message), "")
 
-        return self.wait_until(found, deadline_seconds=deadline_seconds)
+        return self.wait_until(matching_event, deadline_seconds=deadline_seconds)
 
-    def wait_until(self, is_so: Callable[[], T], *, deadline_seconds: float = 60.0) -> T:
-        """Wait for a condition of the machines' state and return what it gave, which may be gone again by then.
+    def wait_until(self, condition: Callable[[], T], *, deadline_seconds: float = 60.0) -> T:
+        """Wait until `condition` returns a true value, and return that value. The state may have changed since.
 
-        Raises TimeoutError with what their services say.
+        Raises TimeoutError with the recent service events.
         """
         deadline = time.monotonic() + deadline_seconds
-        with self._news:
-            while not (given := is_so()):
+        with self._changed:
+            while not (result := condition()):
                 if time.monotonic() >= deadline:
                     raise TimeoutError(f"not within {deadline_seconds:g} s:\n{self.describe()}")
-                # What a condition looks at may also change without an event, such as a file.
-                self._news.wait(_LOOK_EVERY_SECONDS)
-            return given
+                # Also poll, because some state, such as a file, changes without an event.
+                self._changed.wait(_POLL_INTERVAL_SECONDS)
+            return result
 
     def describe(self) -> str:
-        """Return the last events of every machine's etcd and the ends of the logs, for an error."""
+        """Return each machine's recent etcd service events and log lines, for an error message."""
         parts = []
         for machine in self.machines:
             events = "\n".join(
@@ -234,47 +233,49 @@ class TalosDouble:
             parts.append(log_tail(machine.node.machined_log, lines=3))
         return "\n".join(parts)
 
-    def _ask_etcd(self, machine: Machine | None, question: Callable[[EtcdClient], Coroutine[Any, Any, T]]) -> T:
-        """Ask a machine's etcd, the first one's by default, and again while an election goes on, as clientv3 does."""
+    def _call_etcd(self, machine: Machine | None, request: Callable[[EtcdClient], Coroutine[Any, Any, T]]) -> T:
+        """Send a request to a machine's etcd. Like clientv3, retry during a leader election."""
 
-        async def ask() -> T:
-            give_up_at = self._loop.time() + _ELECTION_SECONDS
+        async def send() -> T:
+            deadline = self._loop.time() + _ELECTION_SECONDS
             async with (machine or self.control_planes[0]).node.etcd_client() as client:
                 while True:
                     try:
-                        return await question(client)
+                        return await request(client)
                     except GRPCError as error:
-                        may_pass = error.status is Status.UNAVAILABLE or any(each in str(error) for each in ELECTION)
-                        if not may_pass or self._loop.time() > give_up_at:
+                        is_transient = error.status is Status.UNAVAILABLE or any(
+                            text in str(error) for text in ELECTION
+                        )
+                        if not is_transient or self._loop.time() > deadline:
                             raise
-                    await asyncio.sleep(_LOOK_EVERY_SECONDS)
+                    await asyncio.sleep(_POLL_INTERVAL_SECONDS)
 
-        return self.run(ask())
+        return self.run(send())
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the double's loop and return what it returns."""
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine in the simulator's event loop and return its result."""
         if not self._thread.is_alive():
-            work.close()
-            raise RuntimeError("the double does not run")
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(_CALL_SECONDS)
+            coroutine.close()
+            raise RuntimeError("the Talos API simulator is not running")
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(_CALL_SECONDS)
 
     async def _boot_all(self) -> None:
-        formed = StartMode(formed_with=",".join(machine.node.initial_cluster for machine in self.control_planes))
+        formed = StartMode(initial_cluster=",".join(machine.node.initial_cluster for machine in self.control_planes))
         mode = formed if self.settings.start == "formed" else None
         await asyncio.gather(*(machine.boot(mode) for machine in self.machines))
 
     async def _switch_all_off(self) -> None:
         await asyncio.gather(*(machine.switch_off() for machine in self.machines))
-        rest = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in rest:
+        remaining = asyncio.all_tasks() - {asyncio.current_task()}
+        for task in remaining:
             task.cancel()
-        await asyncio.gather(*rest, return_exceptions=True)
+        await asyncio.gather(*remaining, return_exceptions=True)
 
     def _build(self) -> None:
         addresses = _free_network(self.settings.nodes)
         for index, address in enumerate(addresses):
             node = self._node(index, address)
-            machine = Machine(node, kubernetes=self._kubernetes, on_change=self._tell)
+            machine = Machine(node, kubernetes=self._kubernetes, on_change=self._notify)
             api = MachineApi(machine, find=self._apis.get)
             pair = self.authority.issue(
                 node.hostname,
@@ -287,22 +288,23 @@ class TalosDouble:
             machine.other_ports = OtherPorts(
                 address,
                 contexts={
-                    TRUSTD_PORT: self._listening(self.authority, node, "trustd"),
-                    API_SERVER_PORT: self._listening(self.kubernetes_authority, node, "kube-apiserver"),
+                    TRUSTD_PORT: self._server_context(self.authority, node, "trustd"),
+                    API_SERVER_PORT: self._server_context(self.kubernetes_authority, node, "kube-apiserver"),
                 },
                 serves={API_SERVER_PORT: self._kubernetes.serve},
             )
             self._apis[address] = api
             self.machines.append(machine)
 
-    def _listening(self, authority: Authority, node: Node, name: str) -> ssl.SSLContext:
-        """Return how a port speaks TLS: with a certificate of this authority, to anybody; who shows one of it is known."""
+    def _server_context(self, authority: Authority, node: Node, name: str) -> ssl.SSLContext:
+        """Return a server TLS context with a certificate from `authority`. Client certificates are optional."""
         pair = authority.issue(name, addresses=(node.address, "127.0.0.1"), names=(name,))
         files = pair.write(node.directory / "pki", name, ca=authority.certificate)
         return server_tls(files, verify_mode=ssl.CERT_OPTIONAL)
 
     def _node(self, index: int, address: str) -> Node:
-        hostname, machine_type = f"talos-{index + 1}", self.settings.machine_types.get(index, "controlplane")
+        hostname = f"talos-{index + 1}"
+        machine_type = self.settings.machine_types.get(index, "controlplane")
         return Node(
             settings=self.settings,
             index=index,
@@ -323,15 +325,15 @@ class TalosDouble:
         pair = self.etcd_authority.issue(name, addresses=addresses, names=names)
         return pair.write(self.directory / "etcd-pki", name, ca=self.etcd_authority.certificate)
 
-    def _tell(self) -> None:
-        with self._news:
-            self._news.notify_all()
+    def _notify(self) -> None:
+        with self._changed:
+            self._changed.notify_all()
 
 
 def _free_network(count: int) -> list[str]:
-    """Return `count` addresses of one random network, 127.x.y.2 and up, on which all ports of a node are free.
+    """Return `count` consecutive addresses from a random 127.x.y.2 on which all node ports are free.
 
-    Only Linux answers at all of 127.0.0.0/8 without being asked to; elsewhere there is no double.
+    The simulator requires Linux, because other systems do not route all of 127.0.0.0/8 to loopback by default.
     """
     ports = (API_PORT, CLIENT_PORT, PEER_PORT, TRUSTD_PORT, API_SERVER_PORT)
     for _ in range(20):
@@ -339,7 +341,7 @@ def _free_network(count: int) -> list[str]:
         addresses = [f"{network}.{index + 2}" for index in range(count)]
         if all(_is_free(address, port) for address in addresses for port in ports):
             return addresses
-    raise OSError(f"nothing of 127.0.0.0/8 has the ports {', '.join(map(str, ports))} free")
+    raise OSError(f"cannot find addresses in 127.0.0.0/8 with free ports {', '.join(map(str, ports))}")
 
 
 def _is_free(address: str, port: int) -> bool:

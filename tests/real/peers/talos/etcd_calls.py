@@ -1,8 +1,8 @@
-"""The calls of the machine API about etcd (v1alpha1_server.go), in front of the node's real etcd.
+"""The etcd methods of the machine API (v1alpha1_server.go), backed by the node's real etcd.
 
-- Calls about the local member wait for it without end where it is down: only the caller's deadline ends them.
-- etcd's own refusals arrive as Unknown with etcd's words, because its Go client's errors carry no gRPC status.
-- EtcdRecover looks at nothing but whether /var/lib is there; Bootstrap answers before anything was restored.
+- If the local member is down, calls to it block until the caller's deadline.
+- Errors from etcd are returned as Unknown with etcd's message, because clientv3 errors have no gRPC status.
+- EtcdRecover only checks that /var/lib exists. Bootstrap responds before the restore starts.
 """
 
 from __future__ import annotations
@@ -17,86 +17,91 @@ from grpclib.const import Status
 
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
-from real.peers.talos.calls import Call, Refusal, unknown
-from real.peers.talos.etcd_rpc import EtcdClient, NotReached
+from real.peers.talos.calls import Call, CallError, unknown
+from real.peers.talos.etcd_rpc import CONNECTION_ERRORS, EtcdClient
 from real.peers.talos.etcd_service import StartMode
 from real.peers.talos.machine import Machine
 from real.peers.talos.node import RECOVERY_SNAPSHOT
 
-_ATTEMPTS = 25  # clientv3: a hundred, 25 ms apart
+_ATTEMPTS = 25  # clientv3 makes 100 attempts, 25 ms apart.
 _RETRY_SECONDS = 0.1
 _CONNECT_SECONDS = 5.0
 _LARGEST_MESSAGE = 32 * 1024 * 1024  # constants.GRPCMaxMessageSize
 
 
 class EtcdCalls:
-    """One node's answers; methods are named after the calls."""
+    """The handlers for one node, named after the gRPC methods."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._node = machine.node
 
     async def snapshot(self, call: Call, request: machine_pb2.EtcdSnapshotRequest) -> AsyncIterator[bytes]:
-        """Yield the snapshot; where reading it fails midway the stream ends as if it were whole."""
+        """Stream a snapshot. As in Talos, a read error ends the stream with an OK status."""
         self._check_control_plane("etcd snapshot")
-        faults, sent = self._node.faults, 0
-        async with self._local() as client:
-            with contextlib.suppress(GRPCError, *NotReached):
+        faults = self._node.faults
+        sent = 0
+        async with self._connect_local() as client:
+            with contextlib.suppress(GRPCError, *CONNECTION_ERRORS):
                 async for part in client.snapshot():
-                    flip, end = faults.snapshot_flips_at, faults.snapshot_ends_at
+                    flip = faults.snapshot_flips_at
+                    end = faults.snapshot_ends_at
                     stall = faults.snapshot_stalls_at
                     if flip is not None and sent <= flip < sent + len(part):
                         part = part[: flip - sent] + bytes([part[flip - sent] ^ 0x10]) + part[flip - sent + 1 :]  # noqa: PLW2901
-                    for position, goes_on in ((end, False), (stall, True)):
+                    for position, stalls in ((end, False), (stall, True)):
                         if position is not None and position < sent + len(part):
                             yield part[: max(0, position - sent)]
-                            if goes_on:
+                            if stalls:
                                 await asyncio.Event().wait()
                             return
                     sent += len(part)
                     yield part
 
     async def recover(self, call: Call, chunks: AsyncIterator[common_pb2.Data]) -> machine_pb2.EtcdRecoverResponse:
-        """Store what comes as the recovery snapshot, over an older one; nothing stays of a broken upload."""
+        """Store the upload as the recovery snapshot, replacing any previous one. A partial upload is deleted."""
         snapshot = self._node.path(RECOVERY_SNAPSHOT)
         if not snapshot.parent.is_dir():
-            raise Refusal(Status.FAILED_PRECONDITION, "etcd service is not ready for recovery yet")
+            raise CallError(Status.FAILED_PRECONDITION, "etcd service is not ready for recovery yet")
         self._check_control_plane("etcd recover")
-        received, is_whole = 0, False
+        received = 0
+        is_complete = False
         try:
             with snapshot.open("wb") as file:
                 async for chunk in chunks:
                     breaks_at = self._node.faults.recover_breaks_at
                     if chunk.ByteSize() > _LARGEST_MESSAGE:
                         text = f"grpc: received message larger than max ({chunk.ByteSize()} vs. {_LARGEST_MESSAGE})"
-                        raise Refusal(Status.RESOURCE_EXHAUSTED, text)
+                        raise CallError(Status.RESOURCE_EXHAUSTED, text)
                     file.write(chunk.bytes)
                     received += len(chunk.bytes)
                     if breaks_at is not None and received >= breaks_at:
-                        raise Refusal(Status.UNAVAILABLE, "error reading from server: EOF")
+                        raise CallError(Status.UNAVAILABLE, "error reading from server: EOF")
                     if received > self._node.free_bytes:
                         raise unknown(f"error writing snapshot: write {RECOVERY_SNAPSHOT}: no space left on device")
-            is_whole = True
+            is_complete = True
         finally:
-            if not is_whole:
+            if not is_complete:
                 snapshot.unlink(missing_ok=True)
         return machine_pb2.EtcdRecoverResponse(messages=[machine_pb2.EtcdRecover()])
 
     async def bootstrap(self, call: Call, request: machine_pb2.BootstrapRequest) -> machine_pb2.BootstrapResponse:
-        """Make a new cluster of this node, from the uploaded snapshot if asked to; returns before it was looked at."""
-        faults, etcd = self._node.faults, self._machine.etcd
+        """Start a new cluster on this node, optionally from the uploaded snapshot, which is only validated later."""
+        faults = self._node.faults
+        etcd = self._machine.etcd
         self._check_control_plane("bootstrap")
         if faults.clock_is_unsynced:
             await asyncio.sleep(self._node.settings.pace.time_sync_wait)
-            raise Refusal(Status.FAILED_PRECONDITION, "time is not in sync yet")
+            raise CallError(Status.FAILED_PRECONDITION, "time is not in sync yet")
         if not self._node.etcd_directory_is_empty:
-            raise Refusal(Status.ALREADY_EXISTS, "etcd data directory is not empty")
+            raise CallError(Status.ALREADY_EXISTS, "etcd data directory is not empty")
         await etcd.stop()
         etcd.history.enter("Finished", "Bootstrap requested")
         if not self._node.etcd_directory_is_empty:
             raise unknown("etcd data directory is not empty")
-        recover, skips = request.recover_etcd, request.recover_skip_hash_check
-        etcd.load(StartMode(bootstrap=True, recover=recover, skip_hash_check=skips))
+        recover = request.recover_etcd
+        skip_hash_check = request.recover_skip_hash_check
+        etcd.load(StartMode(bootstrap=True, recover=recover, skip_hash_check=skip_hash_check))
         etcd.start()
         return machine_pb2.BootstrapResponse(messages=[machine_pb2.Bootstrap()])
 
@@ -104,8 +109,8 @@ class EtcdCalls:
         self, call: Call, request: machine_pb2.EtcdMemberListRequest
     ) -> machine_pb2.EtcdMemberListResponse:
         self._check_control_plane("member list")
-        asked = self._local() if request.query_local else self._any()
-        members = await self._ask(asked, EtcdClient.members, failure="")
+        connection = self._connect_local() if request.query_local else self._connect_any()
+        members = await self._call_with_retries(connection, EtcdClient.members, failure="")
         listed = [
             machine_pb2.EtcdMember(
                 id=member.ID,
@@ -116,12 +121,14 @@ class EtcdCalls:
             )
             for member in members
         ]
-        answer = machine_pb2.EtcdMembers(legacy_members=[member.name for member in members], members=listed)
-        return machine_pb2.EtcdMemberListResponse(messages=[answer])
+        response = machine_pb2.EtcdMembers(legacy_members=[member.name for member in members], members=listed)
+        return machine_pb2.EtcdMemberListResponse(messages=[response])
 
     async def status(self, call: Call, request: common_pb2.Nothing) -> machine_pb2.EtcdStatusResponse:
         self._check_control_plane("etcd status")
-        status = await self._ask(self._local(), EtcdClient.status, failure="failed to query etcd status: ")
+        status = await self._call_with_retries(
+            self._connect_local(), EtcdClient.status, failure="failed to query etcd status: "
+        )
         member = machine_pb2.EtcdMemberStatus(
             member_id=status.header.member_id,
             protocol_version=status.version,
@@ -133,92 +140,98 @@ class EtcdCalls:
             raft_applied_index=status.raftAppliedIndex,
             errors=status.errors,
             is_learner=status.isLearner,
-            # etcd tells it from 3.6; Talos makes it up for older ones.
+            # etcd reports the storage version since 3.6. For older releases, Talos derives it from the etcd version.
             storage_version=status.storageVersion or ".".join([*status.version.split(".")[:2], "0"]),
         )
         return machine_pb2.EtcdStatusResponse(messages=[machine_pb2.EtcdStatus(member_status=member)])
 
     async def alarm_list(self, call: Call, request: common_pb2.Nothing) -> machine_pb2.EtcdAlarmListResponse:
         self._check_control_plane("etcd alarm list")
-        alarms = await self._ask(self._local(), EtcdClient.alarms, failure="failed to list etcd alarms: ")
-        answer = machine_pb2.EtcdAlarm(member_alarms=_alarms(alarms))
-        return machine_pb2.EtcdAlarmListResponse(messages=[answer])
+        alarms = await self._call_with_retries(
+            self._connect_local(), EtcdClient.alarms, failure="failed to list etcd alarms: "
+        )
+        response = machine_pb2.EtcdAlarm(member_alarms=_alarms(alarms))
+        return machine_pb2.EtcdAlarmListResponse(messages=[response])
 
     async def alarm_disarm(self, call: Call, request: common_pb2.Nothing) -> machine_pb2.EtcdAlarmDisarmResponse:
         self._check_control_plane("etcd alarm disarm")
-        alarms = await self._ask(
-            self._local(), lambda client: client.alarms(disarm=True), failure="failed to disarm etcd alarm: "
+        alarms = await self._call_with_retries(
+            self._connect_local(), lambda client: client.alarms(disarm=True), failure="failed to disarm etcd alarm: "
         )
-        answer = machine_pb2.EtcdAlarmDisarm(member_alarms=_alarms(alarms))
-        return machine_pb2.EtcdAlarmDisarmResponse(messages=[answer])
+        response = machine_pb2.EtcdAlarmDisarm(member_alarms=_alarms(alarms))
+        return machine_pb2.EtcdAlarmDisarmResponse(messages=[response])
 
     async def defragment(self, call: Call, request: common_pb2.Nothing) -> machine_pb2.EtcdDefragmentResponse:
         self._check_control_plane("etcd defragment")
-        await self._ask(self._local(), EtcdClient.defragment, failure="failed to defragment etcd: ")
+        await self._call_with_retries(
+            self._connect_local(), EtcdClient.defragment, failure="failed to defragment etcd: "
+        )
         return machine_pb2.EtcdDefragmentResponse(messages=[machine_pb2.EtcdDefragment()])
 
     async def remove_member(
         self, call: Call, request: machine_pb2.EtcdRemoveMemberByIDRequest
     ) -> machine_pb2.EtcdRemoveMemberByIDResponse:
         self._check_control_plane("etcd remove member")
-        async with self._any() as client:
+        async with self._connect_any() as client:
             try:
                 await client.remove(request.member_id)
             except GRPCError as error:
-                text = f"failed to remove member {request.member_id}: {error.message}"  # the id is decimal there
+                text = f"failed to remove member {request.member_id}: {error.message}"  # Talos prints a decimal ID.
                 if error.message == "etcdserver: member not found":
-                    raise Refusal(Status.NOT_FOUND, text) from error
+                    raise CallError(Status.NOT_FOUND, text) from error
                 raise unknown(f"failed to remove member: {text}") from error
         return machine_pb2.EtcdRemoveMemberByIDResponse(messages=[machine_pb2.EtcdRemoveMemberByID()])
 
     def _check_control_plane(self, api: str) -> None:
         if not self._node.is_control_plane:
-            raise Refusal(Status.UNIMPLEMENTED, f"{api} is only available on control plane nodes")
+            raise CallError(Status.UNIMPLEMENTED, f"{api} is only available on control plane nodes")
 
     @contextlib.asynccontextmanager
-    async def _local(self) -> AsyncIterator[EtcdClient]:
-        """Lend a connection to this node's etcd, as soon as it listens."""
+    async def _connect_local(self) -> AsyncIterator[EtcdClient]:
+        """Wait until the local etcd member is listening, and yield a connection to it."""
         async with self._node.etcd_client() as client:
-            await client.wait_until_it_listens()
+            await client.wait_until_listening()
             yield client
 
     @contextlib.asynccontextmanager
-    async def _any(self) -> AsyncIterator[EtcdClient]:
-        """Lend a connection to the first etcd of the control plane that listens, as soon as one does."""
+    async def _connect_any(self) -> AsyncIterator[EtcdClient]:
+        """Wait until any etcd member is listening, and yield a connection to it."""
         while True:
             for address in self._node.control_planes():
                 async with self._node.etcd_client(address) as client:
                     try:
                         async with asyncio.timeout(_CONNECT_SECONDS):
                             await client.connect()
-                    except OSError:  # a timeout is one, too
+                    except OSError:  # Includes TimeoutError.
                         continue
                     yield client
                     return
             await asyncio.sleep(_RETRY_SECONDS)
 
-    async def _ask(
+    async def _call_with_retries(
         self,
-        lent: contextlib.AbstractAsyncContextManager[EtcdClient],
-        question: Callable[[EtcdClient], Coroutine[Any, Any, Any]],
+        connection: contextlib.AbstractAsyncContextManager[EtcdClient],
+        request: Callable[[EtcdClient], Coroutine[Any, Any, Any]],
         *,
         failure: str,
     ) -> Any:
-        """Ask as clientv3 does: again where the connection breaks, and for a while where there is no leader."""
-        refusals = 0
-        async with lent as client:
+        """Send a request with the retries of clientv3: unlimited on connection errors, limited if there is no
+        leader.
+        """
+        attempts = 0
+        async with connection as client:
             while True:
                 try:
-                    return await question(client)
+                    return await request(client)
                 except GRPCError as error:
-                    refusals += 1
-                    if error.status is not Status.UNAVAILABLE or refusals >= _ATTEMPTS:
+                    attempts += 1
+                    if error.status is not Status.UNAVAILABLE or attempts >= _ATTEMPTS:
                         raise unknown(f"{failure}{error.message}") from error
-                except NotReached:
-                    await client.wait_until_it_listens()
+                except CONNECTION_ERRORS:
+                    await client.wait_until_listening()
                 await asyncio.sleep(_RETRY_SECONDS)
 
 
 def _alarms(alarms: list[rpc_pb2.AlarmMember]) -> list[machine_pb2.EtcdMemberAlarm]:
-    # Both enums count the same: none, no space, corrupt.
-    return [machine_pb2.EtcdMemberAlarm(member_id=each.memberID, alarm=int(each.alarm)) for each in alarms]  # type: ignore[arg-type]  # see above
+    # Both enums use the same numbers for NONE, NOSPACE and CORRUPT.
+    return [machine_pb2.EtcdMemberAlarm(member_id=alarm.memberID, alarm=int(alarm.alarm)) for alarm in alarms]  # type: ignore[arg-type]  # see above

@@ -1,7 +1,4 @@
-"""Speaks to one etcd member over gRPC, as the node it runs on does.
-
-Everything runs in the double's event loop, over grpclib.
-"""
+"""The gRPC client that a simulated node uses for etcd. It runs on grpclib in the simulator's event loop."""
 
 from __future__ import annotations
 
@@ -15,8 +12,8 @@ from grpclib.client import Channel, UnaryStreamMethod, UnaryUnaryMethod
 
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 
-WITH_LEADER = {"hasleader": "true"}
-"""The metadata with which etcd refuses at once where it has no leader (clientv3.WithRequireLeader)."""
+REQUIRE_LEADER = {"hasleader": "true"}
+"""Makes etcd fail a request immediately if it has no leader (clientv3.WithRequireLeader)."""
 
 
 class EtcdClient:
@@ -34,8 +31,8 @@ class EtcdClient:
     def close(self) -> None:
         self._channel.close()
 
-    async def wait_until_it_listens(self) -> None:
-        """Wait, without end, until a connection can be made: clientv3 waits for readiness."""
+    async def wait_until_listening(self) -> None:
+        """Retry until the connection succeeds, like the wait-for-ready option of clientv3."""
         while True:
             try:
                 await self.connect()
@@ -45,58 +42,61 @@ class EtcdClient:
                 return
 
     async def connect(self) -> None:
-        """Make the connection; raises OSError where nobody listens."""
+        """Connect to the member. Raises OSError if it is not listening."""
         await self._channel.__connect__()
 
     async def status(self) -> rpc_pb2.StatusResponse:
         return await self._unary("Maintenance/Status", rpc_pb2.StatusRequest())
 
     async def members(self) -> list[rpc_pb2.Member]:
-        """Return the member list that the leader knows."""
+        """Return the member list with a linearizable read."""
         request = rpc_pb2.MemberListRequest(linearizable=True)
-        answer = await self._unary("Cluster/MemberList", request, WITH_LEADER)
-        return list(answer.members)
+        response = await self._unary("Cluster/MemberList", request, REQUIRE_LEADER)
+        return list(response.members)
 
     async def alarms(self, *, disarm: bool = False) -> list[rpc_pb2.AlarmMember]:
-        """Return the alarms; with `disarm` each is taken back, as clientv3 does for an empty AlarmMember
-        (client/v3/maintenance.go, AlarmDisarm): etcd itself would take a request for none as one for nothing."""
-        answer = await self._unary("Maintenance/Alarm", rpc_pb2.AlarmRequest())
-        for raised in answer.alarms if disarm else ():
-            request = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=raised.memberID, alarm=raised.alarm)
+        """Return the active alarms, and deactivate them if `disarm` is set.
+
+        etcd ignores an empty AlarmMember, so each alarm needs its own request. clientv3 does the same
+        (client/v3/maintenance.go, AlarmDisarm).
+        """
+        response = await self._unary("Maintenance/Alarm", rpc_pb2.AlarmRequest())
+        for alarm in response.alarms if disarm else ():
+            request = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
             await self._unary("Maintenance/Alarm", request)
-        return list(answer.alarms)
+        return list(response.alarms)
 
     async def check_quorum(self) -> None:
-        """Read with quorum, which is how Talos looks at etcd's health (internal/pkg/etcd, ValidateQuorum)."""
+        """Perform the linearizable read that Talos uses as a health check (internal/pkg/etcd, ValidateQuorum)."""
         await self._unary("KV/Range", rpc_pb2.RangeRequest(key=b"health"))
 
     async def put(self, key: bytes, value: bytes) -> int:
         """Write one key and return its revision."""
-        answer = await self._unary("KV/Put", rpc_pb2.PutRequest(key=key, value=value))
-        return int(answer.header.revision)
+        response = await self._unary("KV/Put", rpc_pb2.PutRequest(key=key, value=value))
+        return int(response.header.revision)
 
     async def get(self, key: bytes) -> bytes | None:
-        """Read one key with quorum; None when there is none."""
-        answer = await self._unary("KV/Range", rpc_pb2.RangeRequest(key=key))
-        return bytes(answer.kvs[0].value) if answer.kvs else None
+        """Return a key's value with a linearizable read, or None if the key does not exist."""
+        response = await self._unary("KV/Range", rpc_pb2.RangeRequest(key=key))
+        return bytes(response.kvs[0].value) if response.kvs else None
 
     async def add_learner(self, peer_urls: list[str]) -> int:
-        """Add a member that does not vote and return its id."""
+        """Add a learner and return its member ID."""
         request = rpc_pb2.MemberAddRequest(peerURLs=peer_urls, isLearner=True)
-        answer = await self._unary("Cluster/MemberAdd", request, WITH_LEADER)
-        return int(answer.member.ID)
+        response = await self._unary("Cluster/MemberAdd", request, REQUIRE_LEADER)
+        return int(response.member.ID)
 
     async def promote(self, member_id: int) -> None:
         await self._unary("Cluster/MemberPromote", rpc_pb2.MemberPromoteRequest(ID=member_id))
 
     async def remove(self, member_id: int) -> None:
-        await self._unary("Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id), WITH_LEADER)
+        await self._unary("Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id), REQUIRE_LEADER)
 
     async def defragment(self) -> None:
         await self._unary("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
 
     async def snapshot(self) -> AsyncIterator[bytes]:
-        """Yield the parts of a snapshot, checksum included. Raises whatever ended the stream early."""
+        """Yield the chunks of a snapshot, including the checksum. Stream errors are propagated."""
         path = "/etcdserverpb.Maintenance/Snapshot"
         method = UnaryStreamMethod(self._channel, path, rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse)
         async with method.open() as stream:
@@ -105,10 +105,10 @@ class EtcdClient:
                 yield part.blob
 
     async def _unary(self, path: str, request: Any, metadata: dict[str, str] | None = None) -> Any:
-        reply = getattr(rpc_pb2, f"{path.partition('/')[2]}Response")
-        method = UnaryUnaryMethod(self._channel, f"/etcdserverpb.{path}", type(request), reply)
+        response_type = getattr(rpc_pb2, f"{path.partition('/')[2]}Response")
+        method = UnaryUnaryMethod(self._channel, f"/etcdserverpb.{path}", type(request), response_type)
         return await method(request, metadata=metadata)
 
 
-NotReached = (OSError, grpclib.exceptions.StreamTerminatedError, asyncio.TimeoutError)
-"""What is raised where there is no etcd to speak to."""
+CONNECTION_ERRORS = (OSError, grpclib.exceptions.StreamTerminatedError, asyncio.TimeoutError)
+"""The exceptions that indicate an unreachable member."""

@@ -1,10 +1,11 @@
-"""Talos' service `etcd`: from `Starting` over the join loop or a restore to a watched process, in Talos' own words.
+"""The Talos `etcd` service, which joins or restores a cluster and then supervises the process.
 
     Starting -> Waiting (for …) -> Preparing (pre stage) -> Preparing (runner) -> Running <-> Waiting (after a crash)
 
-- A failed pre stage is final: nothing repeats it but a bootstrap or a reboot.
-- `load` begins another history, as Talos does when it bootstraps: the events of before are gone from ServiceList.
-- The process is looked at from outside, by a read with quorum; what that found is the service's health.
+- Event messages are copied from Talos.
+- A failed pre stage is only retried after a bootstrap or a reboot.
+- `load` clears the events in ServiceList, as Talos does during a bootstrap.
+- The health check is a linearizable read.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ from grpclib import GRPCError
 
 from etcd_dr.adapters.programs import log_tail, start_child
 from real.peers.local_cluster import ClusterSettings
-from real.peers.talos.etcd_rpc import NotReached
-from real.peers.talos.joining import Retries, join_cluster, keep_asking_for_promotion
+from real.peers.talos.etcd_rpc import CONNECTION_ERRORS
+from real.peers.talos.joining import RetryErrors, join_cluster, request_promotion
 from real.peers.talos.node import ETCD_DIRECTORY, Node
 from real.peers.talos.restoring import PreStageFailed, recover_from_snapshot
 from real.peers.talos.service_history import ServiceEvent, ServiceHistory
@@ -34,16 +35,16 @@ _CONDITIONS = ("volumes /var/lib, ETCD to be mounted", 'service "cri" to be "up"
 
 @dataclass(frozen=True, slots=True)
 class StartMode:
-    """How the service begins where there is no data; `formed_with` is a cluster that all nodes start at once."""
+    """How to start with an empty data directory. If `initial_cluster` is set, all its members start together."""
 
     bootstrap: bool = False
     recover: bool = False
     skip_hash_check: bool = False
-    formed_with: str | None = None
+    initial_cluster: str | None = None
 
 
 class EtcdService:
-    """One node's etcd; all methods run in the double's loop."""
+    """The etcd service of one node. All methods run in the simulator's event loop."""
 
     def __init__(self, node: Node, *, on_change: Callable[[str, ServiceEvent], None]) -> None:
         self._node = node
@@ -51,7 +52,7 @@ class EtcdService:
         self._mode = StartMode()
         self._learner_id: int | None = None
         self._is_in_pre_stage = False
-        self._cut_off = ""
+        self._cancel_reason = ""
         self._lost_power = False
         self._run_task: asyncio.Task[None] | None = None
         self.process: EtcdProcess | None = None
@@ -62,35 +63,36 @@ class EtcdService:
         return self.history.is_healthy
 
     def load(self, mode: StartMode | None = None) -> None:
-        """Begin anew; the service must not run."""
+        """Reset the service and its history. The service must be stopped."""
         self._mode = mode or StartMode()
         self.history = ServiceHistory("etcd", on_change=self._on_change)
 
     def start(self) -> None:
-        """Start the service and return at once."""
+        """Start the service in the background."""
         self._lost_power = False
         self.history.enter("Starting", "Starting service")
         self._run_task = asyncio.get_running_loop().create_task(self._run())
 
     async def stop(self) -> None:
-        """Stop the service and wait until it is down. No-op where it is down already."""
+        """Stop the service, if it is running, and wait until it has stopped."""
         if self._run_task is None or self._run_task.done():
             return
-        was_in_pre_stage, state = self._is_in_pre_stage, self.history.state
+        was_in_pre_stage = self._is_in_pre_stage
+        state = self.history.state
         self._run_task.cancel()
         await asyncio.gather(self._run_task, return_exceptions=True)
         if self._node.release.stopping_before_start_is_a_failure and state != "Running":
-            told = (
-                f"Failed to run pre stage: {self._cut_off}"
+            message = (
+                f"Failed to run pre stage: {self._cancel_reason}"
                 if was_in_pre_stage
                 else "Condition failed: context canceled"
             )
-            self.history.enter("Failed", told)
+            self.history.enter("Failed", message)
         else:
             self.history.enter("Finished", "Service finished successfully")
 
     async def cut_power(self) -> None:
-        """End the process at once; nobody is left to write that down."""
+        """Kill the process without recording an event."""
         if self._run_task is None or self._run_task.done():
             return
         self._lost_power = True
@@ -108,80 +110,86 @@ class EtcdService:
             self.history.enter("Failed", f"Failed to run pre stage: {error}")
             return
         except asyncio.CancelledError as error:
-            self._cut_off = str(error) or "context canceled"
+            self._cancel_reason = str(error) or "context canceled"
             raise
         finally:
             self._is_in_pre_stage = False
         self.history.enter("Preparing", "Creating service runner")
-        self.history.forget_health()
+        self.history.reset_health()
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self._stop_process)
-            self._beside(stack, self._look_after_health())
+            self._run_in_background(stack, self._monitor_health())
             if self._learner_id is not None:
-                self._beside(stack, keep_asking_for_promotion(node, self._learner_id))
+                self._run_in_background(stack, request_promotion(node, self._learner_id))
             while True:
                 await self._run_process(arguments)
                 await asyncio.sleep(node.settings.pace.restart_after)
 
-    def _beside(self, stack: contextlib.AsyncExitStack, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
+    def _run_in_background(self, stack: contextlib.AsyncExitStack, coroutine: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.get_running_loop().create_task(coroutine)
         stack.callback(task.cancel)
 
     async def _wait_for_conditions(self) -> None:
-        pending, told = list(_CONDITIONS), ""
+        pending = list(_CONDITIONS)
+        last_message = ""
         while pending:
-            if told != (told := f"Waiting for {', '.join(pending)}"):
-                self.history.enter("Waiting", told)
+            message = f"Waiting for {', '.join(pending)}"
+            if message != last_message:
+                self.history.enter("Waiting", message)
+                last_message = message
             await asyncio.sleep(self._node.settings.pace.condition)
             met = [name for name in pending if not (name == "time sync" and self._node.faults.clock_is_unsynced)]
             pending = [name for name in pending if name not in met[:1]]
 
     async def _pre_stage(self) -> list[str]:
-        """Prepare the data directory; return what decides how etcd comes to its cluster. Raises PreStageFailed."""
-        node, mode = self._node, self._mode
+        """Prepare the data directory and return etcd's `--initial-cluster*` flags. Raises PreStageFailed."""
+        node = self._node
+        mode = self._mode
         self._learner_id = None
         await self._pull_image()
-        # A machine of type init never restores: its arguments are built elsewhere (services/etcd.go, argsForInit).
+        # An init node never restores, because it uses a different code path (services/etcd.go, argsForInit).
         if mode.recover and node.machine_type != "init":
             await recover_from_snapshot(node, skip_hash_check=mode.skip_hash_check)
         if not node.etcd_directory_is_empty:
             return ["--initial-cluster-state=existing"]
-        if mode.formed_with is not None:
-            return ["--initial-cluster-state=new", f"--initial-cluster={mode.formed_with}"]
+        if mode.initial_cluster is not None:
+            return ["--initial-cluster-state=new", f"--initial-cluster={mode.initial_cluster}"]
         if mode.bootstrap or node.machine_type == "init":
             return ["--initial-cluster-state=new", f"--initial-cluster={node.initial_cluster}"]
         initial_cluster, self._learner_id = await join_cluster(node)
         return ["--initial-cluster-state=existing", f"--initial-cluster={initial_cluster}"]
 
     async def _pull_image(self) -> None:
-        """Raises PreStageFailed once it was tried for long enough."""
-        faults, image = self._node.faults, f"registry.k8s.io/etcd:v{self._node.settings.binaries.version}"
-        pace, errors = self._node.settings.pace, Retries(self._node)
-        give_up_at = asyncio.get_running_loop().time() + pace.pull_for
+        """Retry while the image pull fault is set. Raises PreStageFailed after the timeout."""
+        faults = self._node.faults
+        image = f"registry.k8s.io/etcd:v{self._node.settings.binaries.version}"
+        timings = self._node.settings.pace
+        errors = RetryErrors(self._node)
+        deadline = asyncio.get_running_loop().time() + timings.pull_timeout
         while faults.image_pull_fails_with is not None:
             errors.add(f'failed to pull image "{image}": {faults.image_pull_fails_with}')
-            if asyncio.get_running_loop().time() >= give_up_at:
-                raise PreStageFailed(f'failed to pull image "{image}": {errors.summed_up("timeout")}')
-            await asyncio.sleep(pace.pull_again)
+            if asyncio.get_running_loop().time() >= deadline:
+                raise PreStageFailed(f'failed to pull image "{image}": {errors.summary("timeout")}')
+            await asyncio.sleep(timings.pull_interval)
 
     async def _run_process(self, arguments: list[str]) -> None:
-        """Start etcd, wait for its end, and write down how it ended."""
+        """Run etcd until it exits, and record the exit as an event."""
         node = self._node
         await self._start_process(arguments)
         assert self.process is not None
         self.history.enter("Running", f"Started task etcd (PID {self.process.pid}) for container etcd")
         code = await self.process.wait()
         if code == 0:
-            ending = "Runner Containerd(etcd) exited without error, going to restart it"
+            message = "Runner Containerd(etcd) exited without error, going to restart it"
         else:
-            last = log_tail(node.etcd_log, lines=1).replace("\\", "\\\\").replace('"', '\\"')
-            failed = f'task "etcd" failed: exit code {code} (last log "{last}")'
-            ending = f"Error running Containerd(etcd), going to restart forever: {failed}"
-        self.history.enter("Waiting", ending)
-        self.history.found(is_healthy=False, message="service not running")
+            last_line = log_tail(node.etcd_log, lines=1).replace("\\", "\\\\").replace('"', '\\"')
+            failed = f'task "etcd" failed: exit code {code} (last log "{last_line}")'
+            message = f"Error running Containerd(etcd), going to restart forever: {failed}"
+        self.history.enter("Waiting", message)
+        self.history.record_health(is_healthy=False, message="service not running")
 
     async def _start_process(self, arguments: list[str]) -> None:
-        """Start etcd, and know its process even where the service is stopped in the same moment."""
+        """Start etcd. `self.process` is set even if the task is canceled, so that the process can be stopped."""
         starting = asyncio.ensure_future(EtcdProcess.start(self._command_line(arguments), log=self._node.etcd_log))
         try:
             self.process = await asyncio.shield(starting)
@@ -199,30 +207,31 @@ class EtcdService:
             return
         self.history.enter("Stopping", f"Sending SIGTERM to task etcd (PID {process.pid}, container etcd)")
         await process.stop()
-        self.history.found(is_healthy=False, message="service not running")
+        self.history.record_health(is_healthy=False, message="service not running")
 
-    async def _look_after_health(self) -> None:
-        pace = self._node.settings.pace
-        await asyncio.sleep(pace.health_delay)
+    async def _monitor_health(self) -> None:
+        timings = self._node.settings.pace
+        await asyncio.sleep(timings.health_delay)
         while True:
-            complaint = await self._complaint()
-            self.history.found(is_healthy=complaint is None, message=complaint or "")
-            await asyncio.sleep(pace.health_every)
+            error = await self._check_health()
+            self.history.record_health(is_healthy=error is None, message=error or "")
+            await asyncio.sleep(timings.health_interval)
 
-    async def _complaint(self) -> str | None:
+    async def _check_health(self) -> str | None:
         async with self._node.etcd_client() as client:
             try:
                 async with asyncio.timeout(self._node.settings.pace.health_timeout):
-                    await client.wait_until_it_listens()
+                    await client.wait_until_listening()
                     await client.check_quorum()
             except GRPCError as error:
                 return error.message or str(error.status)
-            except NotReached:
+            except CONNECTION_ERRORS:
                 return "context deadline exceeded"
         return None
 
     def _command_line(self, arguments: list[str]) -> list[str]:
-        node, tls = self._node, self._node.etcd_tls
+        node = self._node
+        tls = self._node.etcd_tls
         if node.faults.etcd_crashes_with is not None:
             return ["/bin/sh", "-c", 'echo "$0"; exit 1', node.faults.etcd_crashes_with]
         return [
@@ -248,11 +257,11 @@ class EtcdService:
 
 
 class EtcdProcess:
-    """One run of the program; it dies with this interpreter at the latest."""
+    """An etcd child process. It does not outlive the Python interpreter."""
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self._process = process
-        self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._exit_code: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._pidfd = os.pidfd_open(process.pid)
         asyncio.get_running_loop().add_reader(self._pidfd, self._reap)
 
@@ -266,19 +275,19 @@ class EtcdProcess:
 
     @property
     def is_running(self) -> bool:
-        return not self._ended.done()
+        return not self._exit_code.done()
 
     async def wait(self) -> int:
-        """Wait for the end and return the exit code as a container runtime counts it: 128 and the signal's number."""
-        return await asyncio.shield(self._ended)
+        """Wait for the exit code. As in container runtimes, a signal is reported as 128 plus the signal number."""
+        return await asyncio.shield(self._exit_code)
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal; no-op when the process has ended."""
+        """Send a signal, unless the process has exited."""
         if self.is_running:
             self._process.send_signal(number)
 
     async def stop(self, *, deadline_seconds: float = 10.0) -> None:
-        """Ask the process to end, wait for it, and kill it when the deadline passes."""
+        """Send SIGTERM and wait for the process to exit. Send SIGKILL after the deadline."""
         self.signal(signal.SIGTERM)
         try:
             await asyncio.wait_for(self.wait(), deadline_seconds)
@@ -290,4 +299,4 @@ class EtcdProcess:
         asyncio.get_running_loop().remove_reader(self._pidfd)
         os.close(self._pidfd)
         status = self._process.wait()
-        self._ended.set_result(status if status >= 0 else 128 - status)
+        self._exit_code.set_result(status if status >= 0 else 128 - status)

@@ -1,7 +1,4 @@
-"""One node as a machine: booted, rebooted, wiped, switched off; its services, its files, its API server.
-
-Everything runs in the double's loop.
-"""
+"""The lifecycle of a node: boot, reboot, wipe and power-off. All methods run in the simulator's event loop."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ from collections.abc import Callable, Collection
 from datetime import datetime, timedelta
 from typing import Protocol
 
-from real.peers.talos.calls import write_for_dashboard
+from real.peers.talos.calls import log_dashboard_calls
 from real.peers.talos.etcd_service import EtcdService, StartMode
 from real.peers.talos.faults import Faults
 from real.peers.talos.kubernetes_api import KubernetesApi
@@ -21,13 +18,13 @@ from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPort
 from real.peers.talos.service_history import ServiceEvent, ServiceHistory
 
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
-_LINES_OF_A_WAIT = 500
+_MIN_NODE_NOT_FOUND_LINES = 500
 STATIC_PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 _SERVICES = ("apid", "containerd", "cri", "kubelet", "machined", "udevd")
 
 
 class Server(Protocol):
-    """The machine's API server, as far as the machine is concerned."""
+    """The part of the API server that a machine controls."""
 
     async def open(self) -> None: ...
 
@@ -35,7 +32,7 @@ class Server(Protocol):
 
 
 class Machine:
-    """A node; `stage` is what MachineStatus says, and `is_on` whether anything answers."""
+    """The runtime state of a node. `stage` is the stage in its MachineStatus resource."""
 
     def __init__(self, node: Node, *, kubernetes: KubernetesApi, on_change: Callable[[], None]) -> None:
         self.node = node
@@ -68,8 +65,8 @@ class Machine:
 
     @property
     def serves(self) -> bool:
-        """Whether etcd is healthy, and the API server has begun to listen, as it does once etcd was."""
-        listens = API_SERVER_PORT in self.faults.silent_ports or self.other_ports.is_open(API_SERVER_PORT)
+        """Whether etcd is healthy and kube-apiserver, which starts after etcd, is listening."""
+        listens = API_SERVER_PORT in self.faults.closed_ports or self.other_ports.is_open(API_SERVER_PORT)
         return self.etcd.is_healthy and listens
 
     @property
@@ -77,16 +74,16 @@ class Machine:
         return self.etcd.history
 
     def all_services(self) -> list[ServiceHistory]:
-        """Return every service by name, as ServiceList does."""
-        own = [self.etcd.history] if self.node.is_control_plane else []
-        return sorted([*self.services.values(), *own], key=lambda service: service.service_id)
+        """Return all services sorted by name, as ServiceList does."""
+        etcd = [self.etcd.history] if self.node.is_control_plane else []
+        return sorted([*self.services.values(), *etcd], key=lambda service: service.service_id)
 
     async def boot(self, mode: StartMode | None = None) -> None:
-        """Switch the machine on; its services come up by themselves."""
+        """Power on the machine and start its services."""
         self.stage = "booting"
         self.boot_id = str(uuid.uuid4())
         self.static_pods = ()
-        self._lay_root_file_system()
+        self._create_root_file_system()
         await asyncio.sleep(self.node.settings.pace.boot)
         names = (*_SERVICES, "trustd") if self.node.is_control_plane else _SERVICES
         self.services = {name: ServiceHistory(name, on_change=self._service_changed) for name in names}
@@ -94,36 +91,36 @@ class Machine:
             self._start(name)
         if self.node.is_control_plane:
             await self._open(TRUSTD_PORT)
-            self.etcd.load(mode)  # before anybody can ask: what is told of etcd is of this life
-        # A worker's API comes up once a control plane's trustd has given it a certificate.
-        if API_PORT not in self.faults.silent_ports:
+            self.etcd.load(mode)  # Clear the previous boot's events before the API accepts calls.
+        # A real worker keeps this port closed until trustd on a control-plane node has issued its certificate.
+        if API_PORT not in self.faults.closed_ports:
             await self.server.open()
         self.is_on = True
         if self.node.is_control_plane:
-            self._complain_of_kubernetes()
+            self._log_startup_errors()
             self._kubelet_waits_since = self.node.now()
             self.etcd.start()
         self.stage = "running"
         self._on_change()
 
     async def switch_off(self) -> None:
-        """End all that runs, at once, as a power cut does."""
+        """Stop everything immediately, as in a power failure."""
         if self._sequence is not None and self._sequence is not asyncio.current_task():
             self._sequence.cancel()
         self.is_on = False
-        await self._fall_silent()
+        await self._close_ports()
         await self.etcd.cut_power()
         self._on_change()
 
     def begin(self, sequence: str, *, wipes: Collection[str] = ()) -> None:
-        """Reboot in the background, and wipe these partitions meanwhile.
+        """Wipe the partitions in `wipes` and reboot, in the background.
 
-        One sequence at a time: a second one is dropped, and only the log says so (v1alpha1_controller.go, Run).
+        If a sequence is already running, the new one is dropped with only a log message (v1alpha1_controller.go, Run).
         """
 
         async def run() -> None:
             await asyncio.sleep(self.node.settings.pace.sequence)
-            await self.etcd.stop()  # the API still answers
+            await self.etcd.stop()  # The API is still available.
             self.wipe(wipes)
             await self.restart()
 
@@ -133,26 +130,26 @@ class Machine:
             self._sequence = asyncio.get_running_loop().create_task(run())
 
     async def restart(self) -> None:
-        """The last phase of a reboot: nothing answers for a while, then the machine boots."""
+        """Run the last phase of a reboot, in which the machine is unreachable for a while and then boots."""
         self.stage = "rebooting"
         self.is_on = False
-        await self._fall_silent()
+        await self._close_ports()
         await self.etcd.stop()
         await asyncio.sleep(self.node.settings.pace.reboot)
         await self.boot()
 
-    async def _fall_silent(self) -> None:
+    async def _close_ports(self) -> None:
         if self._opening is not None:
-            await asyncio.wait([self._opening])  # what is opened after the closing would stay open
+            await asyncio.wait([self._opening])  # Otherwise the port could open after it was closed.
         self.other_ports.close()
         await self.server.drop()
 
     async def _open(self, port: int) -> None:
-        if port not in self.faults.silent_ports:
+        if port not in self.faults.closed_ports:
             await self.other_ports.open(port)
 
     def wipe(self, labels: Collection[str]) -> None:
-        """Empty these partitions. All that is kept on EPHEMERAL is etcd's, unless that has a partition of its own."""
+        """Wipe these partitions. The etcd data directory is on EPHEMERAL unless it has a dedicated partition."""
         if "EPHEMERAL" in labels:
             self.node.path(RECOVERY_SNAPSHOT).unlink(missing_ok=True)
             self.faults.var_available_bytes = None
@@ -162,15 +159,15 @@ class Machine:
     def _start(self, name: str) -> None:
         service = self.services[name]
         service.enter("Starting", "Starting service")
-        service.forget_health()
+        service.reset_health()
         service.enter("Running", f"Started task {name} (PID {1000 + len(name)}) for container {name}")
-        service.found(is_healthy=True)
+        service.record_health(is_healthy=True)
 
-    def _lay_root_file_system(self) -> None:
+    def _create_root_file_system(self) -> None:
         node = self.node
         for path in ("/proc", "/etc"):
             shutil.rmtree(node.path(path), ignore_errors=True)
-        for log in (node.directory / "log").iterdir():  # they are kept in memory (runtime/logging/circular.go)
+        for log in (node.directory / "log").iterdir():  # Talos keeps logs in memory (runtime/logging/circular.go).
             log.unlink()
         for path in ("/var/lib", "/etc/kubernetes/manifests", "/proc/sys/kernel/random"):
             node.path(path).mkdir(parents=True, exist_ok=True)
@@ -181,74 +178,76 @@ class Machine:
     def _service_changed(self, service_id: str, event: ServiceEvent) -> None:
         self.node.log(f"service[{service_id}]({event.state}): {event.message}")
         if service_id == "etcd" and self.etcd.is_healthy:
-            self.static_pods = STATIC_PODS  # Talos defines them once etcd was healthy
-            self._say_that_node_is_missing()
+            self.static_pods = STATIC_PODS  # Talos creates them after etcd first becomes healthy.
+            self._log_node_not_found()
             self._kubelet_waits_since = None
             self._opening = asyncio.get_running_loop().create_task(self._open(API_SERVER_PORT))
         self._on_change()
 
     async def restart_kubelet(self) -> None:
-        """Start the kubelet anew; it registers its node where that is gone."""
+        """Restart the kubelet, which recreates a deleted Node object."""
         self.services["kubelet"].enter("Finished", "Service finished successfully")
         self._start("kubelet")
         await self._kubernetes.register(self.node)
 
-    def grow_older(self, length: timedelta) -> None:
-        """Make all that services did and logs say so much longer ago."""
+    def backdate(self, duration: timedelta) -> None:
+        """Move all service events and log lines `duration` into the past."""
         for service in self.all_services():
-            service.grow_older(length)
-        self.node.date_logs_back(length)
-        write_for_dashboard(self.node, length)
+            service.backdate(duration)
+        self.node.backdate_logs(duration)
+        log_dashboard_calls(self.node, duration)
 
-    async def repeat_complaints(self) -> None:
-        """Write what the kubelet and the controllers say every few seconds while something keeps a node from working."""
+    async def log_recurring_errors(self) -> None:
+        """Log the errors that the kubelet and the controllers repeat every few seconds while a fault is active."""
         faults = self.faults
-        self._say_that_node_is_missing()
-        if not await self._kubernetes.knows(self.node):
+        self._log_node_not_found()
+        if not await self._kubernetes.is_registered(self.node):
             for _ in range(3):
-                told = {"node": self.hostname, "err": f'node "{self.hostname}" not found'}
-                self.node.log_of_kubelet(
-                    "No need to create a mirror pod, since failed to get node info from the cluster", **told
+                fields = {"node": self.hostname, "err": f'node "{self.hostname}" not found'}
+                self.node.log_kubelet(
+                    "No need to create a mirror pod, since failed to get node info from the cluster", **fields
                 )
-        if faults.node_is_unready is not None:
-            self.node.log_of_kubelet("Container runtime network not ready", networkReady=faults.node_is_unready)
-        if "kubernetes.io/kubelet-serving" in faults.waiting_requests:
-            refused = 'Get "https://127.0.0.1:10250/pods/?timeout=30s": remote error: tls: internal error'
-            said = f"error refreshing pod status: error fetching pod status: {refused}"
-            self.node.log_of_controller("k8s.KubeletStaticPodController", "controller failed", error=said)
+        if faults.not_ready_message is not None:
+            self.node.log_kubelet("Container runtime network not ready", networkReady=faults.not_ready_message)
+        if "kubernetes.io/kubelet-serving" in faults.pending_csr_signers:
+            connection_error = 'Get "https://127.0.0.1:10250/pods/?timeout=30s": remote error: tls: internal error'
+            message = f"error refreshing pod status: error fetching pod status: {connection_error}"
+            self.node.log_controller("k8s.KubeletStaticPodController", "controller failed", error=message)
 
-    def _say_that_node_is_missing(self) -> None:
-        """Write what a kubelet says ten times a second until it finds its node: here as often as the doctor reads lines.
+    def _log_node_not_found(self) -> None:
+        """Log the error that the kubelet repeats ten times a second until its Node object exists.
 
-        After that it says next to nothing (both seen on nodes of 1.13.9), so these stay the newest lines for hours.
+        This writes at least as many lines as `doctor` reads. A healthy kubelet logs almost nothing, so these lines stay
+        at the end of the log for hours. Both behaviors were observed on Talos 1.13.9.
         """
         if self._kubelet_waits_since is None:
             return
-        since, now = self._kubelet_waits_since, self.node.now()
-        count = max(_LINES_OF_A_WAIT, int((now - since).total_seconds() * 10))
-        self.node.log_of_kubelet(
+        since = self._kubelet_waits_since
+        now = self.node.now()
+        count = max(_MIN_NODE_NOT_FOUND_LINES, int((now - since).total_seconds() * 10))
+        self.node.log_kubelet(
             "Error getting the current node from lister",
             times=[since + (now - since) * (number / count) for number in range(1, count + 1)],
             err=f'node "{self.hostname}" not found',
         )
         self._kubelet_waits_since = now
 
-    def _complain_of_kubernetes(self) -> None:
-        """Write what every healthy node's controllers say while its address and its API server are not there yet."""
-        self.node.log_of_controller(
+    def _log_startup_errors(self) -> None:
+        """Log the errors that every healthy node reports at boot, before it has an address and a kube-apiserver."""
+        self.node.log_controller(
             "k8s.NodeIPController",
             "no suitable node IP found, please make sure .machine.kubelet.nodeIP filters and pod/service subnets are set up "
             "correctly",
         )
-        refused = f"dial tcp {self.address}:{API_SERVER_PORT}: connect: connection refused"
-        unable = 'an error on the server ("Authorization error (user=apiserver-kubelet-client, verb=get)")'
-        self.node.log_of_controller("k8s.EndpointController", "kubernetes endpoint watch error", error=refused)
-        self.node.log_of_controller(
+        connection_error = f"dial tcp {self.address}:{API_SERVER_PORT}: connect: connection refused"
+        server_error = 'an error on the server ("Authorization error (user=apiserver-kubelet-client, verb=get)")'
+        self.node.log_controller("k8s.EndpointController", "kubernetes endpoint watch error", error=connection_error)
+        self.node.log_controller(
             "k8s.KubeletStaticPodController",
             "controller failed",
-            error=f"error refreshing pod status: error fetching pod status: {unable} has prevented the request from succeeding",
+            error=f"error refreshing pod status: error fetching pod status: {server_error} has prevented the request from succeeding",
         )
-        self.node.log_of_kubelet(
+        self.node.log_kubelet(
             "Container runtime network not ready",
             networkReady="NetworkReady=false reason:NetworkPluginNotReady message:Network plugin returns error: cni plugin not "
             "initialized",

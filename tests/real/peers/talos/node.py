@@ -1,7 +1,7 @@
-"""What a node is and has, for those that act on it: names, addresses, directories, keys, and its faults.
+"""The static properties of a node (name, address, directories and keys), its faults and its logs.
 
-`/var/lib/etcd` on the node is `node.path("/var/lib/etcd")` here. What survives a reboot lies below `var` (EPHEMERAL);
-the rest of the root file system is laid anew at every boot.
+`node.path("/var/lib/etcd")` returns the local path for a path on the node. Files under /var (EPHEMERAL) survive a
+reboot. The rest of the root file system is recreated at every boot.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.faults import Faults
 from real.peers.talos.settings import MachineType, TalosRelease, TalosSettings
 
-_PLAIN_TIME, _PLAIN_STAMP = "%Y/%m/%d %H:%M:%S", r"(?m)\d{4}/\d\d/\d\d \d\d:\d\d:\d\d"
+_PLAIN_TIME = "%Y/%m/%d %H:%M:%S"
+_PLAIN_STAMP = r"(?m)\d{4}/\d\d/\d\d \d\d:\d\d:\d\d"
 ETCD_DIRECTORY = "/var/lib/etcd"
 RECOVERY_SNAPSHOT = "/var/lib/etcd.snapshot"
 DISK_BYTES = 100 << 30
@@ -30,7 +31,7 @@ PEER_PORT = 2380
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One node's identity and means; `cluster` lists all nodes, itself included."""
+    """A node's identity and resources. `cluster` returns all nodes, including this one."""
 
     settings: TalosSettings
     index: int
@@ -54,7 +55,7 @@ class Node:
         return self.machine_type != "worker"
 
     def control_planes(self) -> list[str]:
-        """Return the addresses of the control plane, its own included where it is of it."""
+        """Return the addresses of all control-plane nodes."""
         return [node.address for node in self.cluster() if node.is_control_plane]
 
     @property
@@ -67,24 +68,24 @@ class Node:
 
     @property
     def initial_cluster(self) -> str:
-        """The node alone, as etcd's flag has it."""
+        """The `--initial-cluster` value for a cluster that has only this node."""
         return f"{self.hostname}={self.peer_url}"
 
     def path(self, path: str) -> Path:
-        """Return where a path of the node lies on this machine."""
+        """Return the local path for a path on the node."""
         return self.directory / "rootfs" / path.lstrip("/")
 
     @property
     def free_bytes(self) -> int:
-        """What is free on /var: half of a large disk, or what the faults leave."""
+        """The free space on /var, which is half the disk unless a fault overrides it."""
         return DISK_BYTES // 2 if self.faults.var_available_bytes is None else self.faults.var_available_bytes
 
-    def as_on_the_node(self, text: str) -> str:
-        """Undo `path` in a text, such as a program's complaint."""
+    def to_node_paths(self, text: str) -> str:
+        """Replace the local paths in `text`, such as an error message, with paths on the node."""
         return text.replace(str(self.directory / "rootfs"), "")
 
     def log_file(self, service: str) -> Path:
-        """Return where the log of a service is written, `etcd`, `machined`, `kubelet` or `controller-runtime`."""
+        """Return the log file of a service, such as `etcd`, `machined`, `kubelet` or `controller-runtime`."""
         return self.directory / "log" / f"{service}.log"
 
     @property
@@ -96,50 +97,50 @@ class Node:
         return self.log_file("machined")
 
     def now(self) -> datetime:
-        """Return the time by this node's clock."""
+        """Return the current time on this node's clock."""
         return datetime.now(UTC) + timedelta(seconds=self.faults.clock_skew)
 
     def log(self, line: str, *, prefix: str = "[talos] ", ago: timedelta = timedelta()) -> None:
-        """Write into machined's log, with the time in front where the release has it; in a container Go adds its own."""
-        moment = self.now() - ago
-        stamp = f"{moment:%Y/%m/%d %H:%M:%S}"
-        first = f"{stamp}.{moment.microsecond:06} " if self.release.dates_lines_of_machined else ""
-        own = f"{stamp} " if self.settings.mode == "container" else ""
+        """Append to machined's log in the release's format. In container mode, Go's logger adds a second timestamp."""
+        timestamp = self.now() - ago
+        stamp = f"{timestamp:%Y/%m/%d %H:%M:%S}"
+        machined_stamp = f"{stamp}.{timestamp.microsecond:06} " if self.release.has_machined_timestamps else ""
+        go_stamp = f"{stamp} " if self.settings.mode == "container" else ""
         with self.machined_log.open("a") as log:
-            log.write(f"{first}{prefix}{own}{line}\n")
+            log.write(f"{machined_stamp}{prefix}{go_stamp}{line}\n")
 
-    def log_of_apid(self, line: str) -> None:
-        """Write into apid's log, which has had times in all releases (internal/app/apid/main.go)."""
+    def log_apid(self, line: str) -> None:
+        """Append to apid's log, which has timestamps in all releases (internal/app/apid/main.go)."""
         with self.log_file("apid").open("a") as log:
             log.write(f"{self.now():%Y/%m/%d %H:%M:%S.%f} log.go:98: {line}\n")
 
-    def log_of_controller(self, controller: str, message: str, **fields: str) -> None:
-        """Write what a controller says, as zap's development encoder does (pkg/logging)."""
-        told = json.dumps({"component": "controller-runtime", "controller": controller, **fields})
+    def log_controller(self, controller: str, message: str, **fields: str) -> None:
+        """Append a controller message in the format of zap's development encoder (pkg/logging)."""
+        entry = json.dumps({"component": "controller-runtime", "controller": controller, **fields})
         with self.log_file("controller-runtime").open("a") as log:
-            log.write(f"{_iso(self.now())} WARN {message} {told}\n")
+            log.write(f"{_iso(self.now())} WARN {message} {entry}\n")
 
-    def log_of_kubelet(self, message: str, *, times: Sequence[datetime] = (), **fields: str) -> None:
-        """Write a line of the kubelet, which logs JSON on Talos, with milliseconds since 1970; once for each time."""
-        told = {"caller": "kubelet/kubelet.go", "msg": message, **({} if "err" in fields else {"v": 0}), **fields}
+    def log_kubelet(self, message: str, *, times: Sequence[datetime] = (), **fields: str) -> None:
+        """Append a kubelet message once for each of `times`. On Talos, the kubelet logs JSON with Unix milliseconds."""
+        entry = {"caller": "kubelet/kubelet.go", "msg": message, **({} if "err" in fields else {"v": 0}), **fields}
         with self.log_file("kubelet").open("a") as log:
-            for moment in times or (self.now(),):
-                line = {"ts": moment.timestamp() * 1000, **told}
+            for timestamp in times or (self.now(),):
+                line = {"ts": timestamp.timestamp() * 1000, **entry}
                 log.write(json.dumps(line, separators=(",", ":")) + "\n")
 
-    def date_logs_back(self, length: timedelta) -> None:
-        """Make what Talos and the kubelet said so far so much older; etcd writes its log itself."""
+    def backdate_logs(self, duration: timedelta) -> None:
+        """Move the timestamps in the Talos and kubelet logs into the past. The log of the real etcd is not changed."""
 
         def iso(time: re.Match[str]) -> str:
-            return _iso(datetime.fromisoformat(time[0]) - length)
+            return _iso(datetime.fromisoformat(time[0]) - duration)
 
         def plain(time: re.Match[str]) -> str:
-            return f"{datetime.strptime(time[0], _PLAIN_TIME) - length:{_PLAIN_TIME}}"
+            return f"{datetime.strptime(time[0], _PLAIN_TIME) - duration:{_PLAIN_TIME}}"
 
         def milliseconds(time: re.Match[str]) -> str:
-            return f"{time[1]}{float(time[2]) - length.total_seconds() * 1000}"
+            return f"{time[1]}{float(time[2]) - duration.total_seconds() * 1000}"
 
-        for service, stamp, back in (
+        for service, stamp, shift in (
             ("apid", _PLAIN_STAMP, plain),
             ("machined", _PLAIN_STAMP, plain),
             ("controller-runtime", r"(?m)^\d{4}-\S+Z", iso),
@@ -147,10 +148,10 @@ class Node:
         ):
             log = self.log_file(service)
             if log.exists():
-                log.write_text(re.sub(stamp, back, log.read_text()))
+                log.write_text(re.sub(stamp, shift, log.read_text()))
 
     def etcd_client(self, address: str | None = None) -> EtcdClient:
-        """Return a connection to this node's etcd, or to that at another address; the caller closes it."""
+        """Return a client for the etcd member on this node, or at `address`. The caller closes it."""
         return EtcdClient(address or self.address, CLIENT_PORT, context=self.etcd_context)
 
     @property
@@ -159,5 +160,5 @@ class Node:
         return not directory.is_dir() or not any(directory.iterdir())
 
 
-def _iso(moment: datetime) -> str:
-    return f"{moment:%Y-%m-%dT%H:%M:%S}.{moment.microsecond // 1000:03}Z"
+def _iso(timestamp: datetime) -> str:
+    return f"{timestamp:%Y-%m-%dT%H:%M:%S}.{timestamp.microsecond // 1000:03}Z"

@@ -1,6 +1,6 @@
-"""What else listens on a control plane node: trustd on 50001, and kube-apiserver on 6443 once etcd was healthy.
+"""The other listeners on a control-plane node: trustd on 50001, and kube-apiserver on 6443 after etcd is healthy.
 
-trustd only shakes hands: a client sees that somebody is there and whose certificate is shown, and then the end.
+trustd only completes the TLS handshake and then closes the connection.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 class OtherPorts:
-    """The listeners of one node; opening what is open already does nothing. `serves` has what answers more than a greeting."""
+    """The listeners of one node. `serves` maps ports to handlers. Ports without a handler only do the TLS handshake."""
 
     def __init__(self, address: str, *, contexts: dict[int, ssl.SSLContext], serves: Mapping[int, Serve]) -> None:
         self._address = address
@@ -24,20 +24,21 @@ class OtherPorts:
         self._servers: dict[int, asyncio.Server] = {}
 
     async def open(self, port: int) -> None:
-        """Begin to listen on one of the ports. Raises OSError when it is taken."""
+        """Listen on a port, unless it is already open. Raises OSError if the address is in use."""
         if port not in self._servers:
-            serve, context = self._serves.get(port, _say_goodbye), self._contexts[port]
+            serve = self._serves.get(port, _close_connection)
+            context = self._contexts[port]
             self._servers[port] = await asyncio.start_server(serve, self._address, port, ssl=context)
 
     def is_open(self, port: int) -> bool:
         return port in self._servers
 
     def close(self) -> None:
-        """Stop listening everywhere."""
+        """Close all ports."""
         for server in self._servers.values():
             server.close()
         self._servers.clear()
 
 
-async def _say_goodbye(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _close_connection(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     writer.close()

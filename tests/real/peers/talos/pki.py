@@ -1,7 +1,7 @@
-"""The two authorities of a Talos cluster: the operating system's, with Ed25519 keys, and etcd's, with ECDSA keys.
+"""The certificate authorities of a Talos cluster. The Talos CA uses Ed25519 keys, and the others use ECDSA.
 
-Ed25519 is not a detail: clients that cannot verify it fail against Talos and only there (grpc/grpc#24252). Talos gives
-an Ed25519 key in PEM a header of its own (siderolabs/crypto: `ED25519 PRIVATE KEY`), with PKCS#8 inside.
+The key type matters, because some clients fail against Talos only for lack of Ed25519 support (grpc/grpc#24252). Talos
+writes Ed25519 keys as PKCS#8 with the nonstandard PEM label `ED25519 PRIVATE KEY` (siderolabs/crypto).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _SERVER_AND_CLIENT = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIEN
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """A certificate and its key, in PEM; the key with the header that every TLS library reads."""
+    """A PEM certificate and its private key. The key has the standard PEM label."""
 
     certificate: bytes
     key: bytes
@@ -35,7 +35,7 @@ class Pair:
         return self.key.replace(b"PRIVATE KEY", b"ED25519 PRIVATE KEY")
 
     def write(self, directory: Path, name: str, *, ca: bytes) -> TlsFiles:
-        """Write the pair and whom it trusts into a directory, for programs that want files."""
+        """Write the certificate, the key and the trusted CA to files in `directory`."""
         directory.mkdir(parents=True, exist_ok=True)
         files = TlsFiles(directory / f"{name}-ca.crt", directory / f"{name}.crt", directory / f"{name}.key")
         files.ca.write_bytes(ca)
@@ -46,7 +46,7 @@ class Pair:
 
 
 class Authority:
-    """An authority that lives as long as this object; `is_ed25519` decides about its own key and all it signs."""
+    """An in-memory CA. `is_ed25519` sets the key type of the CA and of every certificate that it issues."""
 
     def __init__(self, organization: str, *, is_ed25519: bool, valid_from: datetime, valid_until: datetime) -> None:
         self._is_ed25519 = is_ed25519
@@ -60,9 +60,10 @@ class Authority:
 
     @classmethod
     def of_ten_years(cls, organization: str = "talos") -> Authority:
-        """Return one as Talos makes them, a day ago; only that of the operating system has an Ed25519 key."""
-        begin, is_ed25519 = datetime.now(UTC) - timedelta(days=1), organization == "talos"
-        return cls(organization, is_ed25519=is_ed25519, valid_from=begin, valid_until=begin + timedelta(days=3650))
+        """Return a CA that is valid for ten years from yesterday. As in Talos, only the `talos` CA uses Ed25519."""
+        start = datetime.now(UTC) - timedelta(days=1)
+        is_ed25519 = organization == "talos"
+        return cls(organization, is_ed25519=is_ed25519, valid_from=start, valid_until=start + timedelta(days=3650))
 
     def issue(
         self,
@@ -74,25 +75,25 @@ class Authority:
         valid_from: datetime | None = None,
         valid_until: datetime | None = None,
     ) -> Pair:
-        """Sign a new key. With addresses or names it is a server's (and a client's), else a client's only."""
+        """Issue a client certificate. With `addresses` or `names`, it is also a server certificate."""
         key = self._new_key()
-        subject = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, each) for each in organizations]
+        subject = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, name) for name in organizations]
         subject += [x509.NameAttribute(NameOID.COMMON_NAME, common_name)] if common_name else []
-        serves = bool(addresses or names)
-        usages = list(_SERVER_AND_CLIENT) if serves else [ExtendedKeyUsageOID.CLIENT_AUTH]
+        is_server = bool(addresses or names)
+        usages = list(_SERVER_AND_CLIENT) if is_server else [ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = self._builder(
             x509.Name(subject), key, valid_from or self.valid_from, valid_until or self.valid_until
         ).add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        if serves:
-            others = [*map(x509.IPAddress, map(ipaddress.ip_address, addresses)), *map(x509.DNSName, names)]
-            builder = builder.add_extension(x509.SubjectAlternativeName(others), critical=False)
+        if is_server:
+            alternative_names = [*map(x509.IPAddress, map(ipaddress.ip_address, addresses)), *map(x509.DNSName, names)]
+            builder = builder.add_extension(x509.SubjectAlternativeName(alternative_names), critical=False)
         return Pair(_pem(self._sign(builder)), _key_pem(key))
 
     def _new_key(self) -> PrivateKey:
         return ed25519.Ed25519PrivateKey.generate() if self._is_ed25519 else ec.generate_private_key(ec.SECP256R1())
 
     def _sign(self, builder: x509.CertificateBuilder) -> x509.Certificate:
-        # Ed25519 signs the message itself; a digest is only for the others.
+        # Ed25519 does not take a separate hash algorithm.
         return builder.sign(self._key, None if self._is_ed25519 else hashes.SHA256())
 
     def _builder(

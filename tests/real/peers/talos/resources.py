@@ -1,7 +1,7 @@
-"""What a node says of itself as COSI resources (`talosctl get`), with the specification as YAML.
+"""The COSI resources of a node (`talosctl get`), with their specs as YAML.
 
-Only the types that a recovery or a diagnosis reads, under their full names. Rules of access follow
-internal/app/resources/access.go. Only the machine configuration has a binary specification too.
+Only the types that a recovery or `doctor` reads are available, and only by their full names. Access rules follow
+internal/app/resources/access.go. Only the machine configuration also has a protobuf spec.
 """
 
 from __future__ import annotations
@@ -14,59 +14,61 @@ from google.protobuf.wrappers_pb2 import BytesValue
 from grpclib.const import Status
 
 from etcd_dr.adapters.talos.proto import state_pb2
-from real.peers.talos.calls import NOT_AUTHORIZED, Call, Refusal
+from real.peers.talos.calls import NOT_AUTHORIZED, Call, CallError
 from real.peers.talos.machine import Machine
 from real.peers.talos.roles import ADMIN
 
 Specs = dict[str, Any]
-"""The resources of one type, by their ids."""
+"""The specs of one resource type, by resource ID."""
 _CONFIGS = "MachineConfigs.config.talos.dev"
 
 
 async def get(machine: Machine, call: Call, request: state_pb2.GetRequest) -> state_pb2.GetResponse:
-    found = _held(machine, call, request.namespace, request.type)
-    if request.id not in found:
+    resources = _resources(machine, call, request.namespace, request.type)
+    if request.id not in resources:
         name = f"{request.type}({request.namespace}/{request.id}@undefined)"
-        raise Refusal(Status.NOT_FOUND, f"resource {name} doesn't exist")
-    return state_pb2.GetResponse(resource=found[request.id])
+        raise CallError(Status.NOT_FOUND, f"resource {name} doesn't exist")
+    return state_pb2.GetResponse(resource=resources[request.id])
 
 
-async def list_all(machine: Machine, call: Call, asked: state_pb2.ListRequest) -> AsyncIterator[state_pb2.ListResponse]:
-    for resource in _held(machine, call, asked.namespace, asked.type).values():
+async def list_all(
+    machine: Machine, call: Call, request: state_pb2.ListRequest
+) -> AsyncIterator[state_pb2.ListResponse]:
+    for resource in _resources(machine, call, request.namespace, request.type).values():
         yield state_pb2.ListResponse(resource=resource)
 
 
-def _held(machine: Machine, call: Call, namespace: str, kind: str) -> dict[str, state_pb2.Resource]:
+def _resources(machine: Machine, call: Call, namespace: str, kind: str) -> dict[str, state_pb2.Resource]:
     if kind not in _TYPES:
-        raise Refusal(Status.PERMISSION_DENIED, f'resource type "{kind}" is not supported')
+        raise CallError(Status.PERMISSION_DENIED, f'resource type "{kind}" is not supported')
     if kind == _CONFIGS and ADMIN not in call.roles:
-        raise Refusal(Status.PERMISSION_DENIED, NOT_AUTHORIZED)
-    home, specs = _TYPES[kind]
-    found = {}
-    for name, spec in specs(machine).items() if namespace == home else ():
+        raise CallError(Status.PERMISSION_DENIED, NOT_AUTHORIZED)
+    type_namespace, specs = _TYPES[kind]
+    resources = {}
+    for name, spec in specs(machine).items() if namespace == type_namespace else ():
         text = yaml.safe_dump(spec, sort_keys=False).removesuffix("...\n")
         binary = BytesValue(value=spec.encode()).SerializeToString() if kind == _CONFIGS else b""
         metadata = state_pb2.Metadata(namespace=namespace, type=kind, id=name, version="1", phase="running")
-        found[name] = state_pb2.Resource(metadata=metadata, spec=state_pb2.Spec(proto_spec=binary, yaml_spec=text))
-    return found
+        resources[name] = state_pb2.Resource(metadata=metadata, spec=state_pb2.Spec(proto_spec=binary, yaml_spec=text))
+    return resources
 
 
 def _etcd_specs(machine: Machine) -> Specs:
-    """Extra arguments are a text each, and from 1.13 a list of values each."""
+    """Each extra argument is a string before Talos 1.13, and a list of values since then."""
     node = machine.node
-    said = dict(flag.lstrip("-").partition("=")[::2] for flag in node.settings.etcd_flags)
+    flags = dict(flag.lstrip("-").partition("=")[::2] for flag in node.settings.etcd_flags)
     spec = {
         "name": node.hostname,
         "advertisedAddresses": [node.address],
         "image": f"registry.k8s.io/etcd:v{node.settings.binaries.version}",
-        "extraArgs": {name: {"values": [said[name]]} for name in said} if node.release.lists_arguments else said,
+        "extraArgs": {name: {"values": [flags[name]]} for name in flags} if node.release.lists_arguments else flags,
     }
     return {"etcd": spec} if node.is_control_plane else {}
 
 
 def _machine_statuses(machine: Machine) -> Specs:
-    waits = machine.node.is_control_plane and not machine.etcd.is_healthy
-    unmet = [{"name": "services", "reason": "etcd not healthy"}] if waits else []
+    is_waiting = machine.node.is_control_plane and not machine.etcd.is_healthy
+    unmet = [{"name": "services", "reason": "etcd not healthy"}] if is_waiting else []
     status = {"ready": machine.stage == "running" and not unmet, "unmetConditions": unmet}
     return {"machine": {"stage": machine.stage, "status": status}}
 
@@ -77,9 +79,11 @@ def _time_statuses(machine: Machine) -> Specs:
 
 
 def _volumes(machine: Machine) -> Specs:
-    """Partitions have a location, and directories have none (system_volumes.go)."""
-    own = {"type": "partition", "location": "/dev/vda7"} if machine.node.settings.etcd_volume else {"type": "directory"}
-    return {"ETCD": {"phase": "ready", **own, "mountSpec": {"targetPath": "etcd", "parentId": "/var/lib"}}}
+    """Only partitions have a location (system_volumes.go)."""
+    volume = (
+        {"type": "partition", "location": "/dev/vda7"} if machine.node.settings.etcd_volume else {"type": "directory"}
+    )
+    return {"ETCD": {"phase": "ready", **volume, "mountSpec": {"targetPath": "etcd", "parentId": "/var/lib"}}}
 
 
 def _members(machine: Machine) -> Specs:
@@ -90,7 +94,7 @@ def _members(machine: Machine) -> Specs:
 
 
 def _static_pods(machine: Machine) -> Specs:
-    names = (*machine.static_pods, *(f"default-{name}" for name in machine.faults.refused_pods))
+    names = (*machine.static_pods, *(f"default-{name}" for name in machine.faults.invalid_pods))
     return {name: {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}} for name in names}
 
 
@@ -100,7 +104,11 @@ def _pod_statuses(machine: Machine) -> Specs:
 
 
 def _node_statuses(machine: Machine) -> Specs:
-    status = {"nodename": machine.hostname, "nodeReady": machine.faults.node_is_unready is None, "unschedulable": False}
+    status = {
+        "nodename": machine.hostname,
+        "nodeReady": machine.faults.not_ready_message is None,
+        "unschedulable": False,
+    }
     return {machine.hostname: status} if machine.static_pods else {}
 
 
@@ -116,4 +124,4 @@ _TYPES: dict[str, tuple[str, Callable[[Machine], Specs]]] = {
     "StaticPodStatuses.kubernetes.talos.dev": ("k8s", _pod_statuses),
     "NodeStatuses.kubernetes.talos.dev": ("k8s", _node_statuses),
 }
-"""Every type, with its namespace."""
+"""Maps each resource type to its namespace and the function that builds its specs."""

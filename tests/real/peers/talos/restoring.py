@@ -1,7 +1,7 @@
-"""Restores an uploaded snapshot as Talos does: etcdutl's own code, and no more than Talos asks of it.
+"""Restores an uploaded snapshot with etcdutl, using the same options as Talos.
 
-Neither a token nor a revision bump is given (services/etcd.go, recoverFromSnapshot), and the database is in place
-before its checksum is looked at, so a failure leaves it behind.
+Talos sets neither a cluster token nor a revision bump (services/etcd.go, recoverFromSnapshot). The database is copied
+before its checksum is verified, so a failed restore leaves it in the data directory.
 """
 
 from __future__ import annotations
@@ -12,30 +12,31 @@ from pathlib import Path
 
 from real.peers.talos.node import ETCD_DIRECTORY, RECOVERY_SNAPSHOT, Node
 
-_SECONDS = 120.0
+_TIMEOUT_SECONDS = 120.0
 
 
 class PreStageFailed(Exception):
-    """The service cannot start; the text is what follows `Failed to run pre stage: `."""
+    """The service cannot start. The event shows the message after `Failed to run pre stage: `."""
 
 
 async def recover_from_snapshot(node: Node, *, skip_hash_check: bool) -> None:
-    """Restore /var/lib/etcd.snapshot and delete it. Raises PreStageFailed with Talos' words."""
+    """Restore /var/lib/etcd.snapshot and delete it. Raises PreStageFailed with the Talos error message."""
     snapshot = node.path(RECOVERY_SNAPSHOT)
     if not snapshot.exists():
         raise PreStageFailed(f"error verifying snapshot: stat {RECOVERY_SNAPSHOT}: no such file or directory")
-    complaint = await _etcdutl(node, "snapshot", "status", snapshot)
-    if complaint:
-        raise PreStageFailed(f"error verifying snapshot: {complaint}")
+    error = await _etcdutl(node, "snapshot", "status", snapshot)
+    if error:
+        raise PreStageFailed(f"error verifying snapshot: {error}")
     node.log("recovering etcd from snapshot")
     await _restore(node, snapshot, skip_hash_check=skip_hash_check)
     snapshot.unlink()
 
 
 async def _restore(node: Node, snapshot: Path, *, skip_hash_check: bool) -> None:
-    failure, size = node.faults.restore_fails_with, snapshot.stat().st_size
-    beside_it = 0 if node.settings.etcd_volume else size  # the upload is there until the restore is done
-    if size + beside_it > node.free_bytes:
+    failure = node.faults.restore_fails_with
+    size = snapshot.stat().st_size
+    upload_size = 0 if node.settings.etcd_volume else size  # The upload is only deleted after the restore.
+    if size + upload_size > node.free_bytes:
         failure = f"write {ETCD_DIRECTORY}/member/snap/db: no space left on device"
     if failure is not None:
         copied = node.path(ETCD_DIRECTORY) / "member" / "snap" / "db"
@@ -57,26 +58,25 @@ async def _restore(node: Node, snapshot: Path, *, skip_hash_check: bool) -> None
 
 
 async def _etcdutl(node: Node, *arguments: str | Path) -> str:
-    """Run etcdutl and return what it complains about, in one line; empty when all went well.
+    """Run etcdutl and return its error as one line, or an empty string on success.
 
-    Where a damaged file ends the program with a signal, real Talos, which runs the same code inside of PID 1, would
-    fall with it; here it is only another failure.
+    A crash on a damaged file is treated as an ordinary failure. Real Talos runs this code in PID 1, and would crash.
     """
     program = node.settings.binaries.etcdutl
     if program is None:
-        raise PreStageFailed("there is no etcdutl in this etcd: give the double 3.5 or later")
+        raise PreStageFailed("etcdutl is missing: the simulator requires etcd 3.5 or later for a restore")
     process = await asyncio.create_subprocess_exec(
         program, *arguments, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
     )
     try:
-        _, errors = await asyncio.wait_for(process.communicate(), _SECONDS)
+        _, errors = await asyncio.wait_for(process.communicate(), _TIMEOUT_SECONDS)
     finally:
         if process.returncode is None:
             process.kill()
     if process.returncode == 0:
         return ""
     lines = [line for line in errors.decode(errors="replace").splitlines() if line.strip()]
-    said = [
+    messages = [
         line.removeprefix("Error: ") for line in lines if line.startswith(("Error: ", "panic: ", "unexpected fault"))
     ]
-    return node.as_on_the_node((said or lines or [f"etcdutl ended with status {process.returncode}"])[0])
+    return node.to_node_paths((messages or lines or [f"etcdutl exited with status {process.returncode}"])[0])

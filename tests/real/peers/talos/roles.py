@@ -1,6 +1,6 @@
-"""Which roles may call what (siderolabs/talos: internal/app/machined/pkg/system/services/machined.go, rules).
+"""The roles allowed for each method (siderolabs/talos: internal/app/machined/pkg/system/services/machined.go).
 
-Roles are the Organization fields of the client's certificate. A method that has no rule is for admins only.
+Roles are the Organization fields of the client certificate. A method without a rule requires os:admin.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _RULES: dict[str, frozenset[str]] = {
     **dict.fromkeys(("List", "Logs", "Mounts", "ServiceList", "Version", "State/Get", "State/List"), _READERS),
     **dict.fromkeys(("EtcdAlarmDisarm", "EtcdDefragment", "Reboot"), _OPERATORS),
 }
-_READ_BY_BACKUP_LATER = frozenset({"EtcdStatus", "EtcdMemberList", "EtcdAlarmList"})
+_ETCD_STATUS_METHODS = frozenset({"EtcdStatus", "EtcdMemberList", "EtcdAlarmList"})
 
 
 def allowed_roles(method: str, release: TalosRelease) -> frozenset[str]:
     """Return the roles that may call the method."""
     allowed = _RULES.get(method, _ADMINS)
-    if method in _READ_BY_BACKUP_LATER and not release.backup_role_reads_status:
+    if method in _ETCD_STATUS_METHODS and not release.backup_role_reads_status:
         allowed -= {ETCD_BACKUP}
     return allowed

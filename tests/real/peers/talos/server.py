@@ -1,10 +1,10 @@
-"""The gRPC server of one node: TLS as Talos has it, every method of our contract, and connections that can be dropped.
+"""The gRPC server of one node. It serves the methods in etcd-dr's Talos proto files, and can drop its connections.
 
-- TLS 1.2 or later, HTTP/2 by ALPN, and no answer to a client without a certificate of the cluster's own authority: it
-  is refused with TLS' alert, as by Go's server.
-- The roles of a caller are the Organization fields of its certificate.
-- Files and snapshots go out as `common.Data` of 1 KiB each, like Talos' own (pkg/chunker/stream); many of them are
-  written at once, because the way through grpclib costs more than a kilobyte is worth.
+- It requires TLS 1.2 or later, HTTP/2 through ALPN, and a client certificate from the cluster's CA. Like Go's server,
+  it rejects other clients with a TLS alert.
+- The caller's roles are the Organization fields of its certificate.
+- As in Talos, files and snapshots are sent as 1 KiB `common.Data` messages (pkg/chunker/stream). They are written in
+  batches, because grpclib's overhead per message is too high.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2, state_pb2, time_pb2
 from fakes.loopback import server_tls
 from real.peers.talos.api import MachineApi
-from real.peers.talos.calls import Call, Refusal
+from real.peers.talos.calls import Call, CallError
 from real.peers.talos.node import API_PORT
 
 _CHUNK_BYTES = 1024
@@ -39,7 +39,7 @@ _SERVICES = (
 
 
 class ApiServer:
-    """Listens at one address while open; `drop` ends everything at once, as a reboot does."""
+    """The listener at a node's address. `drop` aborts all connections, as a reboot does."""
 
     def __init__(self, api: MachineApi, *, files: TlsFiles) -> None:
         self._api = api
@@ -48,27 +48,28 @@ class ApiServer:
         self._server: _DroppingServer | None = None
 
     async def open(self) -> None:
-        """Begin to listen. Raises OSError when the address is taken."""
+        """Start listening. Raises OSError if the address is in use."""
         self._server = _DroppingServer([_Methods(self._api)])
         await self._server.start(self._api.machine.address, API_PORT, ssl=self._context)
 
     async def drop(self) -> None:
-        """Stop listening and cut every connection. No-op when it is closed."""
+        """Stop listening and abort all connections. Does nothing if the server is closed."""
         if self._server is not None:
-            server, self._server = self._server, None
+            server = self._server
+            self._server = None
             server.close()
-            server.cut()
+            server.abort_connections()
             await server.wait_closed()
 
 
 class _AlertingTls(ssl.SSLObject):
-    """Lets a client know why it is refused: asyncio closes without sending the alert that OpenSSL wrote.
+    """Sends the TLS alert to a rejected client.
 
-    That is what asyncio's SSLProtocol does where a handshake fails; where it only waits for more, it sends what there
-    is. The client then closes, which ends the handshake that failed.
+    If a handshake fails, asyncio's SSLProtocol closes the connection without sending OpenSSL's alert. It does flush its
+    output on SSLWantReadError, so the first failure is converted to that error. The client then closes the connection.
     """
 
-    _has_refused = False
+    _has_rejected = False
 
     def do_handshake(self) -> None:
         try:
@@ -76,14 +77,14 @@ class _AlertingTls(ssl.SSLObject):
         except (ssl.SSLWantReadError, ssl.SSLSyscallError):
             raise
         except ssl.SSLError as error:
-            if self._has_refused:
+            if self._has_rejected:
                 raise
-            self._has_refused = True
-            raise ssl.SSLWantReadError("the alert is to be sent") from error
+            self._has_rejected = True
+            raise ssl.SSLWantReadError("flush the TLS alert") from error
 
 
 class _DroppingServer(Server):
-    """grpclib's server, which knows its connections."""
+    """A grpclib server that tracks its connections so that it can abort them."""
 
     def __init__(self, handlers: list[_Methods]) -> None:
         super().__init__(handlers)
@@ -91,23 +92,23 @@ class _DroppingServer(Server):
 
     def _protocol_factory(self) -> H2Protocol:
         protocol = super()._protocol_factory()
-        self._protocols = [each for each in self._protocols if not _is_closed(each)]
+        self._protocols = [other for other in self._protocols if not _is_closed(other)]
         self._protocols.append(protocol)
         return protocol
 
-    def cut(self) -> None:
+    def abort_connections(self) -> None:
         for protocol in self._protocols:
             if hasattr(protocol, "connection") and not _is_closed(protocol):
                 protocol.connection._transport.abort()
 
 
 def _is_closed(protocol: H2Protocol) -> bool:
-    connection = getattr(protocol, "connection", None)  # there is none before the handshake is over
+    connection = getattr(protocol, "connection", None)  # Not set until the handshake is complete.
     return connection is not None and connection.is_closing()
 
 
 class _Methods:
-    """Every method of the contract, as grpclib wants to have them."""
+    """The grpclib handler mapping for all services."""
 
     def __init__(self, api: MachineApi) -> None:
         self._api = api
@@ -124,20 +125,20 @@ class _Methods:
         reply_type = message_factory.GetMessageClass(method.output_type)
         name = f"State/{method.name}" if method.containing_service.name == "State" else method.name
 
-        async def answer(stream: Stream[Any, Any]) -> None:
+        async def handle(stream: Stream[Any, Any]) -> None:
             metadata = tuple((str(key), str(value)) for key, value in stream.metadata.items())
             path = f"/{method.containing_service.full_name}/{method.name}"
             call = Call(name, _roles(stream), path=path, metadata=metadata, user_agent=stream.user_agent or "")
             request = stream if method.client_streaming else await stream.recv_message()
             try:
                 if method.server_streaming:
-                    await _send_all(stream, self._api.meant_by(call).stream(call, request))
+                    await _send_all(stream, self._api.route(call).stream(call, request))
                 else:
-                    await stream.send_message(await self._api.meant_by(call).answer(call, request))
-            except Refusal as refusal:
-                raise GRPCError(refusal.status, refusal.message) from refusal
+                    await stream.send_message(await self._api.route(call).unary(call, request))
+            except CallError as error:
+                raise GRPCError(error.status, error.message) from error
 
-        return Handler(answer, _cardinality(method), request_type, reply_type)
+        return Handler(handle, _cardinality(method), request_type, reply_type)
 
 
 def _cardinality(method: MethodDescriptor) -> Cardinality:
@@ -162,20 +163,20 @@ async def _send_all(stream: Stream[Any, Any], parts: AsyncGenerator[Any, None]) 
 
 
 async def _send_raw(stream: Stream[Any, Any], content: bytes) -> None:
-    """Write many `common.Data` messages as one run of bytes, each with gRPC's prefix of five bytes."""
+    """Send `content` as a batch of `common.Data` messages, each with the five-byte gRPC prefix."""
     if not stream._send_initial_metadata_done:
         await stream.send_initial_metadata()
     chunks = [content[start : start + _CHUNK_BYTES] for start in range(0, len(content), _CHUNK_BYTES)]
-    framed = b"".join(part for chunk in chunks for part in (_head(len(chunk)), chunk))
+    framed = b"".join(part for chunk in chunks for part in (_frame_header(len(chunk)), chunk))
     if framed:
-        await asyncio.sleep(0)  # or it would not be noticed that the caller has left
+        await asyncio.sleep(0)  # Let the event loop detect a client disconnect.
         if stream._stream.connection.is_closing():
             raise asyncio.CancelledError
         await stream._stream.send_data(framed)
 
 
 @functools.cache
-def _head(size: int) -> bytes:
-    """Return what stands before that many bytes of content: gRPC's prefix, then the beginning of the message."""
+def _frame_header(size: int) -> bytes:
+    """Return the gRPC prefix and the protobuf field header for a payload of `size` bytes."""
     message = common_pb2.Data(bytes=bytes(size)).SerializeToString()
     return b"\0" + len(message).to_bytes(4, "big") + message[: len(message) - size]

@@ -1,7 +1,7 @@
-"""A service of a node, as ServiceList shows it: a state, its health, and up to 64 events.
+"""A service as reported by ServiceList: its state, its health and up to 64 events.
 
-Texts and rules follow internal/app/machined/pkg/system (service_runner.go, events, health): every change of state is
-an event, and of health only a change of healthiness while the service runs.
+Messages and rules follow internal/app/machined/pkg/system (service_runner.go, events, health). Every state change
+creates an event. A health check creates an event only if the result changes while the service is running.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ MAX_EVENTS = 64
 
 @dataclass(frozen=True, slots=True)
 class ServiceEvent:
-    """One line of the history; `at` is Unix time."""
+    """An entry in a service's history. `at` is a Unix timestamp."""
 
     state: str
     message: str
@@ -28,7 +28,7 @@ class ServiceEvent:
 
 @dataclass(slots=True)
 class Health:
-    """`is_healthy` None is unknown: not looked at yet."""
+    """The latest health check result. `is_healthy` is None before the first check."""
 
     is_healthy: bool | None = None
     last_message: str = "Unknown"
@@ -36,9 +36,9 @@ class Health:
 
 
 class ServiceHistory:
-    """One service from the moment it is loaded; loading it again begins another history.
+    """The history of a service since it was last loaded.
 
-    `on_change` is called, in the double's loop, after every event.
+    `on_change` is called in the simulator's event loop after every event.
     """
 
     def __init__(self, service_id: str, *, on_change: Callable[[str, ServiceEvent], None]) -> None:
@@ -49,22 +49,22 @@ class ServiceHistory:
         self._on_change = on_change
 
     def enter(self, state: str, message: str) -> None:
-        """Change the state and write it down."""
+        """Change the state and record an event."""
         self.state = state
         self._record(ServiceEvent(state, message, time.time()))
 
-    def grow_older(self, length: timedelta) -> None:
-        """Make all that happened so far happen so much earlier."""
-        seconds = length.total_seconds()
+    def backdate(self, duration: timedelta) -> None:
+        """Move all timestamps `duration` into the past."""
+        seconds = duration.total_seconds()
         self.health.last_change -= seconds
         self.events = deque((replace(event, at=event.at - seconds) for event in list(self.events)), maxlen=MAX_EVENTS)
 
-    def forget_health(self) -> None:
-        """Health is unknown again, as when a runner is made."""
+    def reset_health(self) -> None:
+        """Reset the health to unknown, as Talos does when it creates a service runner."""
         self.health = Health()
 
-    def found(self, *, is_healthy: bool, message: str = "") -> None:
-        """Note the outcome of a look at the service; an event only where it differs from the last one."""
+    def record_health(self, *, is_healthy: bool, message: str = "") -> None:
+        """Store a health check result, and record an event if it differs from the previous result."""
         has_changed = self.health.is_healthy is not is_healthy
         last_change = time.time() if has_changed else self.health.last_change
         self.health = Health(is_healthy, message, last_change)
@@ -78,12 +78,12 @@ class ServiceHistory:
 
     @property
     def messages(self) -> tuple[str, ...]:
-        """The texts of all events that are kept, oldest first."""
-        # The loop's thread may write while another one reads: a copy is made in one go, a generator is not.
+        """The messages of the retained events, oldest first."""
+        # The event loop thread can append concurrently. `list` copies the deque atomically, but a generator does not.
         return tuple(event.message for event in list(self.events))
 
     def as_message(self, *, skew: float) -> machine_pb2.ServiceInfo:
-        """Return what ServiceList answers, by a clock that is so many seconds ahead."""
+        """Return the ServiceList entry for a node whose clock is `skew` seconds ahead."""
         return machine_pb2.ServiceInfo(
             id=self.service_id,
             state=self.state,
@@ -107,5 +107,5 @@ class ServiceHistory:
 
 
 def timestamp(at: float) -> common_pb2.Timestamp:
-    """Return Unix time as protobuf has it."""
+    """Convert a Unix timestamp to protobuf."""
     return common_pb2.Timestamp(seconds=int(at), nanos=int((at % 1) * 1_000_000_000))

@@ -1,6 +1,6 @@
-"""What a double is made of: how many nodes, which Talos release, which etcd, and how fast its clocks run.
+"""Simulator settings: the nodes, the Talos release, the etcd binaries and the timings.
 
-A release is a version and the differences that follow from it; nothing else in this package compares versions.
+All version comparisons in this package belong in `TalosRelease`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Mode = Literal["metal", "container"]
 
 @dataclass(frozen=True, slots=True, order=True)
 class TalosRelease:
-    """A release of Talos, such as `TalosRelease.parse("1.13.9")`, and what sets it apart."""
+    """A Talos version and its version-specific behavior."""
 
     major: int
     minor: int
@@ -25,7 +25,7 @@ class TalosRelease:
 
     @classmethod
     def parse(cls, text: str) -> TalosRelease:
-        """Return `v1.9.5` or `1.9.5` as a release."""
+        """Parse a version such as `v1.9.5` or `1.9.5`."""
         major, minor, patch = text.removeprefix("v").split(".")
         return cls(int(major), int(minor), int(patch))
 
@@ -35,27 +35,27 @@ class TalosRelease:
 
     @property
     def backup_role_reads_status(self) -> bool:
-        """From 1.9.6 and 1.10.1 `os:etcd:backup` may ask for status, members and alarms too (talos#10821)."""
+        """Since 1.9.6 and 1.10.1, `os:etcd:backup` can also read the status, members and alarms (talos#10821)."""
         return self >= TalosRelease(1, 10, 1) or TalosRelease(1, 9, 6) <= self < TalosRelease(1, 10, 0)
 
     @property
     def stopping_before_start_is_a_failure(self) -> bool:
-        """Up to 1.12 a service stopped before it ran ended `Failed: … context canceled`; later ones end `Finished`."""
+        """A service that is stopped before it runs is `Failed: … context canceled` up to 1.12, and `Finished` later."""
         return self < TalosRelease(1, 13, 0)
 
     @property
-    def dates_lines_of_machined(self) -> bool:
-        """From 1.5 each line of machined's log begins with its time (siderolabs/talos#7491)."""
+    def has_machined_timestamps(self) -> bool:
+        """Since 1.5, each line of machined's log starts with a timestamp (siderolabs/talos#7491)."""
         return self >= TalosRelease(1, 5, 0)
 
     @property
     def lists_arguments(self) -> bool:
-        """From 1.13 an extra argument may have several values, and is published as a list of them."""
+        """Since 1.13, an extra argument can have several values and is published as a list."""
         return self >= TalosRelease(1, 13, 0)
 
     @property
     def missing_calls(self) -> frozenset[str]:
-        """The calls of our contract that this release did not have yet."""
+        """The methods that etcd-dr uses but this release does not have."""
         if self >= TalosRelease(1, 5, 0):
             return frozenset()
         return frozenset({"EtcdStatus", "EtcdAlarmList", "EtcdAlarmDisarm", "EtcdDefragment", "EtcdRemoveMemberByID"})
@@ -63,57 +63,59 @@ class TalosRelease:
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """How long things take here, in seconds; what they take on real nodes is in the comments."""
+    """Delays and timeouts in seconds. The defaults are shortened for tests. The values for real nodes follow below."""
 
     boot: float = 0.05
-    condition: float = 0.02  # until time, network and etcd's specification are there, each
-    health_delay: float = 0.1  # 5
-    health_every: float = 0.2  # 20
-    health_timeout: float = 3.0  # 15
-    join_every: float = 0.25  # 3, and up to 1 more
-    join_attempt: float = 10.0  # 30
-    join_nag: float = 30.0  # as it is: how often the log says that the node waits for a cluster to join
-    join_for: float = 600.0  # 1800
-    promote_every: float = 0.25  # 15 and up to 1 more up to 1.13, 2 later
-    promote_attempt: float = 0.5  # 30
-    promote_for: float = 300.0  # 600
-    restart_after: float = 0.2  # 5
-    time_sync_wait: float = 0.2  # 5: how long Bootstrap waits for the clock
-    sequence: float = 0.1  # until a reset or a reboot that was answered begins to strike
-    reboot: float = 0.2  # from a reset until `Preparing` 46 were seen, in containers; with firmware it is minutes
-    pull_again: float = 0.1  # 5, and longer each time
-    pull_for: float = 600.0  # 1200
+    condition: float = 0.02  # The wait for each service precondition, such as time sync or the network.
+    health_delay: float = 0.1
+    health_interval: float = 0.2
+    health_timeout: float = 15.0  # Not shortened, so that a stalled test machine does not fail a healthy member.
+    join_interval: float = 0.25  # Talos uses 3 s plus up to 1 s of jitter.
+    join_attempt_timeout: float = 10.0
+    join_log_interval: float = 30.0  # The interval between "waiting to join" log messages, as in Talos.
+    join_timeout: float = 600.0
+    promote_interval: float = 0.25  # Talos uses 15 s plus up to 1 s of jitter up to 1.13, and 2 s later.
+    promote_attempt_timeout: float = 0.5
+    promote_timeout: float = 300.0
+    restart_after: float = 0.2
+    time_sync_wait: float = 0.2  # How long Bootstrap waits for time sync.
+    sequence: float = 0.1  # The delay between accepting a reset or reboot and stopping etcd.
+    reboot: float = 0.2  # From a reset to `Preparing` took 46 s in containers. With firmware, it takes minutes.
+    pull_interval: float = 0.1  # Talos starts at 5 s and backs off.
+    pull_timeout: float = 600.0
 
 
 REAL_PACE = Pace(
     boot=6.0,
     condition=0.3,
     health_delay=5.0,
-    health_every=20.0,
+    health_interval=20.0,
     health_timeout=15.0,
-    join_every=3.5,
-    join_attempt=30.0,
-    join_for=1800.0,
-    promote_every=15.5,
-    promote_attempt=30.0,
-    promote_for=600.0,
+    join_interval=3.5,
+    join_attempt_timeout=30.0,
+    join_timeout=1800.0,
+    promote_interval=15.5,
+    promote_attempt_timeout=30.0,
+    promote_timeout=600.0,
     restart_after=5.0,
     time_sync_wait=5.0,
     sequence=14.0,
     reboot=25.0,
-    pull_again=5.0,
-    pull_for=1200.0,
+    pull_interval=5.0,
+    pull_timeout=1200.0,
 )
-"""As nodes of 1.13 are: from Talos' source, and for a reset and a boot as seen in containers. For measurements."""
+"""Talos 1.13 timings for benchmarks, taken from its source. Reset and boot times were measured in containers."""
 
 
 @dataclass(frozen=True, slots=True)
 class TalosSettings:
-    """A control plane. `start` is `formed` for a cluster in service, `unbootstrapped` for machines just installed.
+    """The settings of a simulated control plane.
 
-    `machine_types` overrides `controlplane` by index, as in `{2: "worker"}`. `etcd_volume` makes /var/lib/etcd a
-    partition of its own (1.14). In the mode `container` machines are containers, which Talos neither reboots nor wipes.
-    `load_balancer`: the control plane's endpoints have its address, too, on which no etcd listens.
+    - `start` is `formed` for a running cluster, or `unbootstrapped` for newly installed machines.
+    - `mode="container"` simulates nodes in containers, which Talos cannot reboot or wipe.
+    - `machine_types` overrides the default type `controlplane` by node index, as in `{2: "worker"}`.
+    - `etcd_volume` puts /var/lib/etcd on a dedicated partition (Talos 1.14).
+    - `load_balancer` adds a control-plane endpoint that does not serve etcd.
     """
 
     binaries: EtcdBinaries

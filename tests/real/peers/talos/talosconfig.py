@@ -1,4 +1,4 @@
-"""What talosctl writes: talosconfigs, an administrator's kubeconfig, and a machine's configuration."""
+"""Builds the files that talosctl generates: talosconfigs, admin kubeconfigs and machine configurations."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def write_talosconfig(
 
 
 def admin_kubeconfig(authority: Authority, *, endpoint: str) -> str:
-    """Return a kubeconfig with a new certificate of system:masters (pkg/kubeconfig, GenerateAdmin)."""
+    """Return a kubeconfig with a new system:masters certificate (pkg/kubeconfig, GenerateAdmin)."""
     pair = authority.issue("admin", organizations=("system:masters",))
     cluster = {"server": f"https://{endpoint}:6443", "certificate-authority-data": _base64(authority.certificate)}
     user = {"client-certificate-data": _base64(pair.certificate), "client-key-data": _base64(pair.key)}
@@ -44,7 +44,7 @@ def admin_kubeconfig(authority: Authority, *, endpoint: str) -> str:
 
 
 def machine_config(authority: Authority, *, hostname: str, machine_type: str) -> str:
-    """Return enough of the configuration to be recognised."""
+    """Return a minimal machine configuration."""
     machine = {"type": machine_type, "ca": {"crt": _base64(authority.certificate)}, "network": {"hostname": hostname}}
     return yaml.safe_dump({"version": "v1alpha1", "machine": machine}, sort_keys=False)
 

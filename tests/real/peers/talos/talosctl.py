@@ -1,7 +1,7 @@
-"""talosctl's command line, as far as advice names it: parsed, and not carried out.
+"""Validates the talosctl commands that appear in hints, without running them.
 
-What it takes follows Talos' reference/cli (1.13), and the names of resources what their definitions say
-(cosi-project/runtime: pkg/resource/meta/spec). Anything else is refused, as talosctl refuses it.
+The syntax follows the Talos 1.13 CLI reference. Resource names follow their definitions (cosi-project/runtime:
+pkg/resource/meta/spec). All other commands are rejected.
 """
 
 from __future__ import annotations
@@ -11,38 +11,66 @@ import shlex
 from typing import Any, NoReturn
 
 _RESOURCES = (
-    "address addresses addressstatus addressstatuses endpoint endpoints etcdmember etcdmembers etcdspec etcdspecs "
-    "machineconfig machineconfigs machinestatus machinestatuses machinetype machinetypes member members nodeipconfig "
-    "nodeipconfigs nodestatus nodestatuses service services staticpod staticpods staticpodstatus staticpodstatuses "
-    "timestatus timestatuses volumestatus volumestatuses"
+    "address",
+    "addresses",
+    "addressstatus",
+    "addressstatuses",
+    "endpoint",
+    "endpoints",
+    "etcdmember",
+    "etcdmembers",
+    "etcdspec",
+    "etcdspecs",
+    "machineconfig",
+    "machineconfigs",
+    "machinestatus",
+    "machinestatuses",
+    "machinetype",
+    "machinetypes",
+    "member",
+    "members",
+    "nodeipconfig",
+    "nodeipconfigs",
+    "nodestatus",
+    "nodestatuses",
+    "service",
+    "services",
+    "staticpod",
+    "staticpods",
+    "staticpodstatus",
+    "staticpodstatuses",
+    "timestatus",
+    "timestatuses",
+    "volumestatus",
+    "volumestatuses",
 )
-_YES_OR_NO: dict[str, Any] = {"nargs": "?", "const": "true", "choices": ("true", "false")}
+_BOOLEAN_FLAG: dict[str, Any] = {"nargs": "?", "const": "true", "choices": ("true", "false")}
 
 
-class NotTaken(Exception):
-    """talosctl would refuse the command line."""
+class InvalidCommand(Exception):
+    """talosctl would reject the command line."""
 
 
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        raise NotTaken(f"{self.prog}: {message}")
+        raise InvalidCommand(f"{self.prog}: {message}")
 
 
 def parse(command: str) -> argparse.Namespace:
-    """Return the words of a command by their names; `verb` is the first. Raises NotTaken."""
-    program, *words = shlex.split(command)
+    """Parse a talosctl command line. The subcommand is stored as `verb`. Raises InvalidCommand."""
+    program, *arguments = shlex.split(command)
     if program != "talosctl":
-        raise NotTaken(f"{program} is another program")
-    return _parser().parse_args(words)
+        raise InvalidCommand(f"expected talosctl, got {program}")
+    return _parser().parse_args(arguments)
 
 
 def _parser() -> _Parser:
     parser = _Parser(prog="talosctl", allow_abbrev=False)
     common = _Parser(add_help=False, allow_abbrev=False)
-    for each in (parser, common):
-        # Before and after the verb: what is said once stays.
-        each.add_argument("-e", "--endpoints", default=argparse.SUPPRESS)
-        each.add_argument("-n", "--nodes", default=argparse.SUPPRESS)
+    for flag_parser in (parser, common):
+        # These flags can appear before or after the subcommand. SUPPRESS keeps a default from overwriting the value.
+        flag_parser.add_argument("-e", "--endpoints", default=argparse.SUPPRESS)
+        flag_parser.add_argument("-n", "--nodes", default=argparse.SUPPRESS)
     verbs = parser.add_subparsers(dest="verb", required=True)
 
     def verb(name: str, *aliases: str) -> argparse.ArgumentParser:
@@ -62,12 +90,12 @@ def _parser() -> _Parser:
     logs.add_argument("-k", "--kubernetes", action="store_true")
     logs.add_argument("--tail", type=int, default=-1)
     get = verb("get")
-    get.add_argument("type", type=str.lower, choices=_RESOURCES.split())
+    get.add_argument("type", type=str.lower, choices=_RESOURCES)
     get.add_argument("id", nargs="?")
     get.add_argument("-o", "--output", choices=("json", "table", "yaml"), default="table")
     edit = verb("edit")
     edit.add_argument("type", choices=("machineconfig", "mc"))
-    edit.add_argument("-m", "--mode", choices=("auto", "no-reboot", "staged", "try"))  # 1.14 has no `reboot` any more
+    edit.add_argument("-m", "--mode", choices=("auto", "no-reboot", "staged", "try"))  # Talos 1.14 removed `reboot`.
     listing = verb("list", "ls")
     listing.add_argument("path", nargs="?")
     listing.add_argument("-l", "--long", action="store_true")
@@ -75,8 +103,8 @@ def _parser() -> _Parser:
     usage.add_argument("path", nargs="*")
     usage.add_argument("-d", "--depth", type=int)
     reset = verb("reset")
-    reset.add_argument("--graceful", **_YES_OR_NO)
-    reset.add_argument("--reboot", **_YES_OR_NO)
+    reset.add_argument("--graceful", **_BOOLEAN_FLAG)
+    reset.add_argument("--reboot", **_BOOLEAN_FLAG)
     reset.add_argument("--system-labels-to-wipe")
     config = verb("config").add_subparsers(dest="action", required=True)
     config.add_parser("info", allow_abbrev=False).add_argument("--talosconfig")
