@@ -1,13 +1,10 @@
-"""What would be lost now and before the next snapshot is proven (RPO), and how long a restore would take today (RTO).
-
-A row has what is judged, and the fields of the result that it is about.
-"""
+"""Evaluation of the recovery point objective (RPO) and the recovery time objective (RTO)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from datetime import datetime, timedelta
-from functools import partial
+
+import pytest
 
 from etcd_dr.domain.readiness.objectives import (
     ObjectiveStatus,
@@ -22,130 +19,213 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult, drill_record
 from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration
 from fakes.catalog import catalog_of, moment, snapshot, with_proof
-from rows import rows
 
-MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)
-MET, AT_RISK, BROKEN, UNSET, UNKNOWN = map(ObjectiveStatus, ("met", "at-risk", "broken", "unset", "unknown"))
+SECOND = timedelta(seconds=1)
+MINUTE = timedelta(minutes=1)
+HOUR = timedelta(hours=1)
 
 
 def at(time: str) -> datetime:
     return moment(f"2026-08-20 {time}")
 
 
-def rpo(now: str, *, minutes: int = 120, start: str = "", failures: int = 0) -> Callable[[], RpoStatus]:
-    """An hourly schedule whose next run is at `start`; its snapshot of 03:00 took three minutes."""
-    outlook = ScheduleForecast(next_start_at=at(start) if start else None, longest_gap=HOUR, failures=failures)
-    taken = catalog_of(snapshot(at("03:00"), minutes=3))
-    return partial(evaluate_rpo, taken, minutes * MINUTE or None, now=at(now), outlook=outlook)
+def hourly_rpo(*, now: str, objective: timedelta | None = 2 * HOUR, next_run: str = "", failures: int = 0) -> RpoStatus:
+    """Evaluate an hourly schedule whose only snapshot started at 03:00 and took three minutes."""
+    forecast = ScheduleForecast(next_start_at=at(next_run) if next_run else None, longest_gap=HOUR, failures=failures)
+    catalog = catalog_of(snapshot(at("03:00"), minutes=3))
+    return evaluate_rpo(catalog, objective, now=at(now), outlook=forecast)
 
 
-def rpo_of_nothing(since: str = "") -> Callable[[], RpoStatus]:
-    return partial(evaluate_rpo, catalog_of(), HOUR, now=at("03:00"), monitored_since=at(since) if since else None)
+def test_data_loss_is_the_age_of_the_newest_verified_snapshot() -> None:
+    catalog = catalog_of(snapshot(at("03:00")), snapshot(at("04:00"), state="unproven"))
+
+    rpo = evaluate_rpo(catalog, 2 * HOUR, now=at("04:30"))
+
+    assert rpo.status is ObjectiveStatus.MET
+    assert rpo.age == 90 * MINUTE
+    assert rpo.taken_at == at("03:00")
+    assert rpo.breaks_at == at("05:00")
 
 
-LOSSES = {
-    "the loss counts from when the newest proven one was taken": (
-        partial(
-            evaluate_rpo,
-            catalog_of(snapshot(at("03:00")), snapshot(at("04:00"), state="unproven")),
-            2 * HOUR,
-            now=at("04:30"),
-        ),
-        {"status": MET, "age": 90 * MINUTE, "taken_at": at("03:00"), "breaks_at": at("05:00")},
-    ),
-    "broken when the loss exceeds it": (rpo("05:01", start="05:01"), {"status": BROKEN}),
-    "the next one will be proven too late": (
-        rpo("03:30", start="04:58"),
-        {"status": AT_RISK, "projected": 121 * MINUTE},
-    ),
-    "a late hour is no risk while the next run comes in time": (
-        rpo("03:59", minutes=65, start="04:00"),
-        {"status": MET},
-    ),
-    "failing runs are no risk early on": (rpo("04:30", start="04:35", failures=3), {"status": MET}),
-    "but from four fifths of the objective on": (rpo("04:36", start="04:40", failures=3), {"status": AT_RISK}),
-    "an overdue run is projected from now": (rpo("04:58", start="04:00"), {"projected": 121 * MINUTE}),
-    "the schedule's gap and a run exceed it": (rpo("03:10", minutes=62), {"schedule_is_too_slow": True}),
-    "they just fit": (rpo("03:10", minutes=63), {"schedule_is_too_slow": False}),
-    "nothing proven, and nobody knows since when": (rpo_of_nothing(), {"status": AT_RISK, "age": None}),
-    "an installation that has just begun wakes nobody": (rpo_of_nothing("02:00"), {"status": AT_RISK, "age": None}),
-    "nothing proven though there was time": (rpo_of_nothing("01:59"), {"status": BROKEN, "age": None}),
-    "without an objective the loss is told and not judged": (
-        rpo("12:00", minutes=0),
-        {"status": UNSET, "age": 9 * HOUR},
-    ),
-    "a clock that is a little ahead loses nothing": (rpo("02:55"), {"age": 0 * HOUR, "taken_at": at("03:00")}),
-}
+def test_rpo_is_broken_if_the_data_loss_exceeds_it() -> None:
+    rpo = hourly_rpo(now="05:01", next_run="05:01")
+
+    assert rpo.status is ObjectiveStatus.BROKEN
+    assert "etcd-dr snapshot save" in rpo.next_step
+
+
+def test_rpo_is_at_risk_if_the_next_snapshot_will_finish_too_late() -> None:
+    rpo = hourly_rpo(now="03:30", next_run="04:58")
+
+    assert rpo.status is ObjectiveStatus.AT_RISK
+    assert rpo.projected == 121 * MINUTE
+
+
+def test_rpo_is_met_near_its_limit_if_the_next_snapshot_will_finish_in_time() -> None:
+    assert hourly_rpo(now="03:59", objective=65 * MINUTE, next_run="04:00").status is ObjectiveStatus.MET
+
+
+def test_failing_runs_are_no_risk_below_80_percent_of_the_rpo() -> None:
+    assert hourly_rpo(now="04:30", next_run="04:35", failures=3).status is ObjectiveStatus.MET
+
+
+def test_failing_runs_are_a_risk_at_80_percent_of_the_rpo() -> None:
+    assert hourly_rpo(now="04:36", next_run="04:40", failures=3).status is ObjectiveStatus.AT_RISK
+
+
+def test_overdue_run_is_projected_to_start_now() -> None:
+    assert hourly_rpo(now="04:58", next_run="04:00").projected == 121 * MINUTE
+
+
+@pytest.mark.parametrize(("rpo_minutes", "is_too_slow"), [(62, True), (63, False)])
+def test_schedule_is_too_slow_if_its_interval_plus_one_run_exceeds_the_rpo(rpo_minutes: int, is_too_slow: bool) -> None:
+    assert hourly_rpo(now="03:10", objective=rpo_minutes * MINUTE).schedule_is_too_slow is is_too_slow
+
+
+@pytest.mark.parametrize(
+    ("monitored_since", "status"),
+    [
+        pytest.param(None, ObjectiveStatus.AT_RISK, id="unknown installation time"),
+        pytest.param(at("02:00"), ObjectiveStatus.AT_RISK, id="new installation"),
+        pytest.param(at("01:59"), ObjectiveStatus.BROKEN, id="installation older than the RPO"),
+    ],
+)
+def test_empty_store_breaks_the_rpo_only_after_a_snapshot_was_due(
+    monitored_since: datetime | None, status: ObjectiveStatus
+) -> None:
+    rpo = evaluate_rpo(catalog_of(), HOUR, now=at("03:00"), monitored_since=monitored_since)
+
+    assert rpo.status is status
+    assert rpo.age is None
+
+
+def test_reports_the_data_loss_even_if_no_rpo_is_set() -> None:
+    rpo = hourly_rpo(now="12:00", objective=None)
+
+    assert rpo.status is ObjectiveStatus.UNSET
+    assert rpo.age == 9 * HOUR
+
+
+def test_snapshot_dated_slightly_in_the_future_has_age_zero() -> None:
+    rpo = hourly_rpo(now="02:55")
+
+    assert rpo.age == timedelta(0)
+    assert rpo.taken_at == at("03:00")
+
+
+def test_durations_are_precise_enough_to_distinguish_the_data_loss_from_the_rpo() -> None:
+    """A message such as "1 min would be lost (RPO: 1 min)" would not explain why the RPO is broken."""
+    rpo = evaluate_rpo(catalog_of(snapshot(at("03:00"))), 50 * SECOND, now=at("03:01"))
+    expected = {9.96: "10.0 s", 59.7: "1 min", 72: "1 min 12 s", 599.6: "10 min", 3700: "1 h 2 min"}
+
+    assert rpo.reason.startswith("1 min of writes would be lost (RPO: 50 s)")
+    assert format_duration_over_limit(timedelta(minutes=60, seconds=9), HOUR) == "slightly more than 1 h"
+    assert format_duration_over_limit(HOUR, HOUR) == "1 h"
+    assert {seconds: format_prose_duration(seconds * SECOND) for seconds in expected} == expected
+
 
 PHASES = {"fetching": 40.0, "verifying": 10.0, "restoring": 30.0, "starting": 20.0, "comparing": 500.0}
+RESTORE_TIME = 100 * SECOND  # All phases except the comparison.
 
 
-def sized(day: int, *, records: int = 1000, size_bytes: int = 1_000_000) -> Snapshot:
-    plain = snapshot(f"2026-08-{day} 03:00")
-    database = plain.manifest.database.replace(all_records=records, size_bytes=size_bytes)
-    return plain.with_records(manifest=plain.manifest.replace(database=database))
+def undrilled(*, day: int, records: int = 1000, size_bytes: int = 1_000_000) -> Snapshot:
+    base = snapshot(f"2026-08-{day} 03:00")
+    database = base.manifest.database.replace(all_records=records, size_bytes=size_bytes)
+    return base.with_records(manifest=base.manifest.replace(database=database))
 
 
 def drilled(
-    day: int, phases: dict[str, float] = PHASES, result: VerificationResult = VerificationResult.PASSED
+    *, day: int, phases: dict[str, float] = PHASES, result: VerificationResult = VerificationResult.PASSED
 ) -> Snapshot:
     record = drill_record(phases, objective=None, restored_with="", started_with="", keys_compared=0)
-    return with_proof(sized(day), VerificationLevel.RESTORABLE, result, drill=record)
+    return with_proof(undrilled(day=day), VerificationLevel.RESTORABLE, result, drill=record)
 
 
-def rto(*snapshots: Snapshot, seconds: int = 180) -> Callable[[], RtoStatus]:
-    return partial(evaluate_rto, catalog_of(*snapshots), timedelta(seconds=seconds) or None)
+def rto_for(*snapshots: Snapshot, objective: timedelta | None = 3 * MINUTE) -> RtoStatus:
+    return evaluate_rto(catalog_of(*snapshots), objective)
 
 
-WHOLE, OF_SCRATCH = drilled(19), drilled(20, {name: s for name, s in PHASES.items() if name != "fetching"})
-MEASURED = timedelta(seconds=100)
-GROWN = {"status": BROKEN, "measured": MEASURED, "expected": 2.5 * MEASURED}
-RESTORES = {
-    "the newest whole drill tells it, without its comparisons": (
-        rto(drilled(19, dict.fromkeys(PHASES, 1.0)), drilled(20)),
-        {"status": MET, "measured": MEASURED, "expected": MEASURED, "basis": RtoBasis.DRILL, "drilled_at": at("03:00")},
-    ),
-    "more records since the drill make it longer": (rto(WHOLE, sized(21, records=2500)), GROWN),
-    "so do more bytes": (rto(WHOLE, sized(21, size_bytes=2_500_000)), GROWN),
-    "a smaller database promises nothing": (
-        rto(WHOLE, sized(21, records=10, size_bytes=10), seconds=0),
-        {"expected": MEASURED},
-    ),
-    "broken beyond the objective": (rto(WHOLE, seconds=99), {"status": BROKEN}),
-    "at risk from four fifths on": (rto(WHOLE, seconds=101), {"status": AT_RISK}),
-    "met below that": (rto(WHOLE, seconds=126), {"status": MET}),
-    "a drill of a scratch copy counts": (rto(OF_SCRATCH), {"status": MET, "basis": RtoBasis.DRILL_WITHOUT_FETCHING}),
-    "a whole one is preferred, also an older one": (rto(WHOLE, OF_SCRATCH), {"basis": RtoBasis.DRILL}),
-    "an estimate meets nothing": (rto(sized(20)), {"status": UNKNOWN, "basis": RtoBasis.ESTIMATE}),
-    "a later drill failed": (
-        rto(WHOLE, drilled(21, result=VerificationResult.FAILED)),
-        {"status": AT_RISK, "measured": MEASURED},
-    ),
-    "nothing proven can be restored in no time": (rto(), {"status": BROKEN}),
-    "nothing promised": (rto(seconds=0), {"status": UNSET}),
-}
+FULL_DRILL = drilled(day=19)
+DRILL_WITHOUT_FETCHING = drilled(
+    day=20, phases={name: seconds for name, seconds in PHASES.items() if name != "fetching"}
+)
 
 
-@rows("judge, fields", LOSSES | RESTORES)
-def test_objective_is_judged(judge: Callable[[], object], fields: dict[str, object]) -> None:
-    standing = judge()
+def test_restore_time_comes_from_the_newest_drill_and_excludes_the_comparison() -> None:
+    rto = rto_for(drilled(day=19, phases=dict.fromkeys(PHASES, 1.0)), drilled(day=20))
 
-    assert {name: getattr(standing, name) for name in fields} == fields
-
-
-def test_what_no_drill_measured_is_estimated_and_the_next_step_is_named() -> None:
-    assert rto(OF_SCRATCH)().expected > timedelta(seconds=60)
-    assert rto(sized(20))().expected is not None
-    assert "etcd-dr drill run" in rto(sized(20))().next_step
-    assert "etcd-dr snapshot save" in rpo("05:01", start="05:01")().next_step
+    assert rto.status is ObjectiveStatus.MET
+    assert rto.measured == RESTORE_TIME
+    assert rto.expected == RESTORE_TIME
+    assert rto.basis is RtoBasis.DRILL
+    assert rto.drilled_at == at("03:00")
 
 
-def test_loss_and_objective_are_told_as_different_numbers() -> None:
-    """`1 min would be lost; the objective is 1 min` is what a tired person reads twice and doubts."""
-    standing = evaluate_rpo(catalog_of(snapshot(at("03:00"))), timedelta(seconds=50), now=at("03:01"))
-    told = {9.96: "10.0 s", 59.7: "1 min", 72: "1 min 12 s", 599.6: "10 min", 3700: "1 h 2 min"}
+@pytest.mark.parametrize(
+    "newest",
+    [
+        pytest.param(undrilled(day=21, records=2500), id="more records"),
+        pytest.param(undrilled(day=21, size_bytes=2_500_000), id="more bytes"),
+    ],
+)
+def test_expected_restore_time_grows_with_the_database(newest: Snapshot) -> None:
+    rto = rto_for(FULL_DRILL, newest)
 
-    assert standing.reason.startswith("1 min of writes would be lost (RPO: 50 s)")
-    assert format_duration_over_limit(timedelta(minutes=60, seconds=9), HOUR) == "slightly more than 1 h"
-    assert format_duration_over_limit(HOUR, HOUR) == "1 h"
-    assert {seconds: format_prose_duration(timedelta(seconds=seconds)) for seconds in told} == told
+    assert rto.status is ObjectiveStatus.BROKEN
+    assert rto.measured == RESTORE_TIME
+    assert rto.expected == 2.5 * RESTORE_TIME
+
+
+def test_expected_restore_time_does_not_shrink_with_the_database() -> None:
+    assert rto_for(FULL_DRILL, undrilled(day=21, records=10, size_bytes=10), objective=None).expected == RESTORE_TIME
+
+
+@pytest.mark.parametrize(
+    ("rto_seconds", "status"),
+    [
+        pytest.param(99, ObjectiveStatus.BROKEN, id="above the RTO"),
+        pytest.param(101, ObjectiveStatus.AT_RISK, id="above 80 percent of the RTO"),
+        pytest.param(126, ObjectiveStatus.MET, id="below 80 percent of the RTO"),
+    ],
+)
+def test_compares_the_restore_time_with_the_rto(rto_seconds: int, status: ObjectiveStatus) -> None:
+    assert rto_for(FULL_DRILL, objective=rto_seconds * SECOND).status is status
+
+
+def test_drill_of_a_scratch_copy_can_meet_the_rto() -> None:
+    rto = rto_for(DRILL_WITHOUT_FETCHING)
+
+    assert rto.status is ObjectiveStatus.MET
+    assert rto.basis is RtoBasis.DRILL_WITHOUT_FETCHING
+
+
+def test_estimates_the_download_time_if_the_drill_did_not_measure_it() -> None:
+    assert rto_for(DRILL_WITHOUT_FETCHING).expected > 60 * SECOND
+
+
+def test_prefers_a_full_drill_even_if_it_is_older() -> None:
+    assert rto_for(FULL_DRILL, DRILL_WITHOUT_FETCHING).basis is RtoBasis.DRILL
+
+
+def test_rto_is_unknown_if_the_restore_time_is_only_estimated() -> None:
+    rto = rto_for(undrilled(day=20))
+
+    assert rto.status is ObjectiveStatus.UNKNOWN
+    assert rto.basis is RtoBasis.ESTIMATE
+    assert rto.expected is not None
+    assert "etcd-dr drill run" in rto.next_step
+
+
+def test_rto_is_at_risk_if_a_later_drill_failed() -> None:
+    rto = rto_for(FULL_DRILL, drilled(day=21, result=VerificationResult.FAILED))
+
+    assert rto.status is ObjectiveStatus.AT_RISK
+    assert rto.measured == RESTORE_TIME
+
+
+def test_empty_store_breaks_the_rto() -> None:
+    assert rto_for().status is ObjectiveStatus.BROKEN
+
+
+def test_empty_store_is_not_a_breach_if_no_rto_is_set() -> None:
+    assert rto_for(objective=None).status is ObjectiveStatus.UNSET

@@ -1,13 +1,9 @@
-"""How well the RPO was kept, and what the store does not remember any more.
-
-Time is in hours since BEGIN. A row of HISTORIES has a history, and the fields of it that the row is about.
-"""
+"""The periods in which the RPO was met, was missed, or is unknown because snapshots were pruned."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Sequence
 from datetime import datetime, timedelta
-from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -25,156 +21,247 @@ from etcd_dr.domain.readiness.rpo_history import (
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalog import catalog_of, moment, snapshot
-from rows import rows
 
-BEGIN, HOUR = moment("2026-08-01 00:00"), timedelta(hours=1)
-
-
-def at(hour: float | None) -> datetime | None:
-    return None if hour is None else BEGIN + hour * HOUR
+START = moment("2026-08-01 00:00")
+HOUR = timedelta(hours=1)
+LONG_AGO = START - 5000 * HOUR
+KEEP_ALL = RetentionPolicy()
 
 
-def history(
-    *taken: Snapshot | float, now: float, rpo: float = 2, window: int = 720, since: int | None = None, **policy: object
-) -> Callable[[], RpoHistory | None]:
-    """Nine tenths of the window are to be kept; snapshots are due `since` then."""
-    return lambda: (
-        evaluate_objectives(
-            catalog_of(*(each if isinstance(each, Snapshot) else snapshot(at(each)) for each in taken)),
-            Objectives(rpo=rpo * HOUR, rpo_share=0.9, window=window * HOUR),
-            now=at(now),
-            policy=RetentionPolicy(**policy),
-            monitored_since=at(since),
-        ).history
-    )
+def at(hour: float) -> datetime:
+    return START + hour * HOUR
 
 
-def of_a_day(*taken: int, doubtful: tuple[int, ...] = (), lines_since: int = -5000) -> Callable[[], RpoHistory | None]:
-    """The first day with an objective of 2 hours, a month later; retention has left the newest snapshot alone."""
-    past = RpoEvidence(
-        [SnapshotTiming.of(at(hour), at(hour)) for hour in taken],
-        uncertain_points=[SnapshotTiming.of(at(hour), at(hour)) for hour in doubtful],
+def snapshots_at(*hours: float) -> list[Snapshot]:
+    return [snapshot(at(hour)) for hour in hours]
+
+
+def rpo_history(
+    snapshots: Sequence[Snapshot],
+    *,
+    now: datetime,
+    rpo: timedelta = 2 * HOUR,
+    window: timedelta = 720 * HOUR,
+    monitored_since: datetime | None = None,
+    policy: RetentionPolicy = KEEP_ALL,
+) -> RpoHistory | None:
+    """Evaluate an RPO that must be met for 90% of the window."""
+    objectives = Objectives(rpo=rpo, rpo_share=0.9, window=window)
+    return evaluate_objectives(
+        catalog_of(*snapshots), objectives, now=now, policy=policy, monitored_since=monitored_since
+    ).history
+
+
+def first_day_history(
+    *,
+    snapshot_hours: Sequence[int],
+    uncertain_hours: Sequence[int] = (),
+    deletions_recorded_since: datetime = LONG_AGO,
+) -> RpoHistory:
+    """Evaluate a two-hour RPO for the first day, a month later, when retention has pruned that day's snapshots."""
+    evidence = RpoEvidence(
+        [SnapshotTiming.of(at(hour), at(hour)) for hour in snapshot_hours],
+        uncertain_points=[SnapshotTiming.of(at(hour), at(hour)) for hour in uncertain_hours],
         retained_times=[at(744)],
-        deletions_recorded_since=at(lines_since),
+        deletions_recorded_since=deletions_recorded_since,
         policy=RetentionPolicy(keep_last=1),
     )
-    return partial(
-        compute_rpo_history, past, objective=2 * HOUR, target_share=0.9, since=BEGIN, until=at(24), now=at(744)
-    )
+    return compute_rpo_history(evidence, objective=2 * HOUR, target_share=0.9, since=START, until=at(24), now=at(744))
 
 
-HISTORIES = {
-    "a gap is missed for what exceeds the objective": (
-        history(0, 5, now=6),
-        {"met": 3, "missed": 3, "unknown": 0, "worst": 5, "breaches": 1, "share": 0.5},
-    ),
-    "the budget is what may be missed less what was": (
-        history(*range(0, 51, 2), *range(56, 99, 2), now=100, window=100),
-        {"missed": 4, "allowed": 10, "budget_left": 0.6},
-    ),
-    "the first hours do not spend a month": (history(0, 5, now=6), {"allowed": 72, "budget_left": 1 - 3 / 72}),
-    "a snapshot helps once it is finished": (
-        history(0, snapshot(at(2), minutes=60), now=3.5),
-        {"missed": 1, "worst": 3},
-    ),
-    "damaged and unproven ones never were": (
-        history(0, snapshot(at(1), state="damaged"), snapshot(at(2), state="unproven"), 3, now=4),
-        {"missed": 1},
-    ),
-    "a first one that came late is missed time": (history(6, since=0, now=7), {"since": 0, "missed": 4}),
-    "so is an empty store since snapshots are due": (history(since=0, now=24), {"missed": 22}),
-    "only the window counts": (
-        history(0, 216, now=217, window=24),
-        {"since": 193, "missed": 23, "met": 1, "worst": 216},
-    ),
-    "a gap that retention may have made proves nothing": (
-        history(23, 47, 71, 72, 73, 74, 75, now=76, keep_last=4, keep_daily=7),
-        {"missed": 0, "unknown": 44, "met": 9, "share": 1, "known_share": 9 / 53, "worst": 1},
-    ),
-    "a gap among those that it keeps is missed": (
-        history(0, 72, 77, now=77, keep_within=12 * HOUR),
-        {"missed": 3, "unknown": 70},
-    ),
-    "empty hours are missed where the newest of each is kept": (
-        history(0.5, 1.5, 4.5, 5.5, now=6, rpo=1, keep_hourly=24),
-        {"missed": 1.5, "unknown": 0.5, "breaches": 1, "worst": 2.5},
-    ),
-    "the present loss is certain": (history(0, now=5, keep_yearly=1), {"met": 2, "missed": 3, "unknown": 0}),
-    "a day has its own hours of a longer gap": (of_a_day(-4, 27), {"missed": 24, "unknown": 0, "worst": 28}),
-    "what was removed without a line may have helped": (of_a_day(0, 24, lines_since=12), {"unknown": 12, "worst": 12}),
-    "so may one that cannot be judged": (of_a_day(0, 24, doubtful=(8,)), {"met": 2, "missed": 20, "unknown": 2}),
-}
+def test_only_the_part_of_a_gap_that_exceeds_the_rpo_is_missed() -> None:
+    history = rpo_history(snapshots_at(0, 5), now=at(6))
+
+    assert history.met == 3 * HOUR
+    assert history.missed == 3 * HOUR
+    assert history.unknown == timedelta(0)
+    assert history.worst == 5 * HOUR
+    assert history.breaches == 1
+    assert history.share == 0.5
 
 
-def in_hours(value: datetime | timedelta | float) -> float:
-    since_begin = value - BEGIN if isinstance(value, datetime) else value
-    return since_begin / HOUR if isinstance(since_begin, timedelta) else since_begin
+def test_missed_time_reduces_the_error_budget() -> None:
+    history = rpo_history(snapshots_at(*range(0, 51, 2), *range(56, 99, 2)), now=at(100), window=100 * HOUR)
+
+    assert history.missed == 4 * HOUR
+    assert history.allowed == 10 * HOUR
+    assert history.budget_left == pytest.approx(0.6)
 
 
-@rows("tell, fields", HISTORIES)
-def test_history_is_told(tell: Callable[[], RpoHistory], fields: dict[str, float]) -> None:
-    told = tell()
+def test_new_installation_has_the_error_budget_of_a_full_window() -> None:
+    history = rpo_history(snapshots_at(0, 5), now=at(6))
 
-    assert {name: in_hours(getattr(told, name)) for name in fields} == pytest.approx(fields)
-
-
-def test_gaps_are_told_from_end_to_end_and_nothing_of_an_empty_store() -> None:
-    long, partly_known = of_a_day(-4, 27)().gaps, of_a_day(0, 24, lines_since=12)().gaps
-
-    assert [(each.start, each.end) for each in long] == [(at(-2), at(27))]
-    assert [(each.is_known, in_hours(each.end - each.start)) for each in partly_known] == [(False, 12), (True, 10)]
-    assert history(now=0)() is None
+    assert history.allowed == 72 * HOUR
+    assert history.budget_left == pytest.approx(1 - 3 / 72)
 
 
-QUARTERS = st.lists(st.integers(0, 4 * 24 * 5), min_size=1, max_size=40, unique=True).map(sorted)
+def test_snapshot_counts_only_after_it_finishes() -> None:
+    history = rpo_history([snapshot(at(0)), snapshot(at(2), minutes=60)], now=at(3.5))
+
+    assert history.missed == HOUR
+    assert history.worst == 3 * HOUR
 
 
-def assert_claims_no_more(told: RpoHistory, truth: RpoHistory) -> None:
-    assert told.missed <= truth.missed
-    assert told.met <= truth.met
-    assert told.met + told.missed + told.unknown == told.until - told.since
+def test_ignores_damaged_and_unverified_snapshots() -> None:
+    snapshots = [snapshot(at(0)), snapshot(at(1), state="damaged"), snapshot(at(2), state="unproven"), snapshot(at(3))]
+
+    assert rpo_history(snapshots, now=at(4)).missed == HOUR
 
 
-@given(QUARTERS, st.integers(1, 30), st.tuples(*[st.integers(0, 5)] * 3), st.sampled_from([None, 3 * HOUR, 30 * HOUR]))
-def test_what_retention_removes_is_never_told_as_missed_nor_as_kept(
-    quarters: list[int], half_hours: int, counts: tuple[int, int, int], within: timedelta | None
+def test_late_first_snapshot_misses_the_rpo() -> None:
+    history = rpo_history(snapshots_at(6), monitored_since=START, now=at(7))
+
+    assert history.since == START
+    assert history.missed == 4 * HOUR
+
+
+def test_empty_store_misses_the_rpo_after_the_first_snapshot_is_due() -> None:
+    assert rpo_history([], monitored_since=START, now=at(24)).missed == 22 * HOUR
+
+
+def test_empty_store_has_no_history_if_it_was_never_monitored() -> None:
+    assert rpo_history([], now=START) is None
+
+
+def test_counts_only_the_time_within_the_window() -> None:
+    history = rpo_history(snapshots_at(0, 216), now=at(217), window=24 * HOUR)
+
+    assert history.since == at(193)
+    assert history.missed == 23 * HOUR
+    assert history.met == HOUR
+    assert history.worst == 216 * HOUR
+
+
+def test_gap_that_retention_may_have_caused_is_unknown() -> None:
+    policy = RetentionPolicy(keep_last=4, keep_daily=7)
+
+    history = rpo_history(snapshots_at(23, 47, 71, 72, 73, 74, 75), now=at(76), policy=policy)
+
+    assert history.missed == timedelta(0)
+    assert history.unknown == 44 * HOUR
+    assert history.met == 9 * HOUR
+    assert history.share == 1
+    assert history.known_share == pytest.approx(9 / 53)
+    assert history.worst == HOUR
+
+
+def test_gap_in_a_period_that_retention_keeps_is_missed() -> None:
+    history = rpo_history(snapshots_at(0, 72, 77), now=at(77), policy=RetentionPolicy(keep_within=12 * HOUR))
+
+    assert history.missed == 3 * HOUR
+    assert history.unknown == 70 * HOUR
+
+
+def test_empty_hours_are_missed_if_retention_keeps_hourly_snapshots() -> None:
+    history = rpo_history(snapshots_at(0.5, 1.5, 4.5, 5.5), now=at(6), rpo=HOUR, policy=RetentionPolicy(keep_hourly=24))
+
+    assert history.missed == 1.5 * HOUR
+    assert history.unknown == 0.5 * HOUR
+    assert history.breaches == 1
+    assert history.worst == 2.5 * HOUR
+
+
+def test_time_after_the_newest_snapshot_is_never_unknown() -> None:
+    history = rpo_history(snapshots_at(0), now=at(5), policy=RetentionPolicy(keep_yearly=1))
+
+    assert history.met == 2 * HOUR
+    assert history.missed == 3 * HOUR
+    assert history.unknown == timedelta(0)
+
+
+def test_gap_longer_than_the_period_is_listed_in_full_but_counted_in_part() -> None:
+    history = first_day_history(snapshot_hours=[-4, 27])
+
+    assert history.missed == 24 * HOUR
+    assert history.unknown == timedelta(0)
+    assert history.worst == 28 * HOUR
+    assert [(gap.start, gap.end) for gap in history.gaps] == [(at(-2), at(27))]
+
+
+def test_gap_is_unknown_until_deletions_were_recorded() -> None:
+    history = first_day_history(snapshot_hours=[0, 24], deletions_recorded_since=at(12))
+
+    assert history.unknown == 12 * HOUR
+    assert history.worst == 12 * HOUR
+    assert [(gap.is_known, gap.end - gap.start) for gap in history.gaps] == [(False, 12 * HOUR), (True, 10 * HOUR)]
+
+
+def test_time_covered_only_by_an_uncertain_snapshot_is_unknown() -> None:
+    history = first_day_history(snapshot_hours=[0, 24], uncertain_hours=[8])
+
+    assert history.met == 2 * HOUR
+    assert history.missed == 20 * HOUR
+    assert history.unknown == 2 * HOUR
+
+
+QUARTER_HOURS = st.lists(st.integers(0, 4 * 24 * 5), min_size=1, max_size=40, unique=True).map(sorted)
+
+
+def assert_does_not_overstate(reported: RpoHistory, actual: RpoHistory) -> None:
+    assert reported.missed <= actual.missed
+    assert reported.met <= actual.met
+    assert reported.met + reported.missed + reported.unknown == reported.until - reported.since
+
+
+@given(
+    quarters=QUARTER_HOURS,
+    rpo_half_hours=st.integers(1, 30),
+    keep_counts=st.tuples(*[st.integers(0, 5)] * 3),
+    keep_within=st.sampled_from([None, 3 * HOUR, 30 * HOUR]),
+)
+def test_pruning_never_increases_the_missed_or_met_time(
+    quarters: list[int], rpo_half_hours: int, keep_counts: tuple[int, int, int], keep_within: timedelta | None
 ) -> None:
-    """Retention runs after each snapshot, as in life; nothing is claimed then that the whole past does not bear out."""
-    policy = {"keep_last": counts[0], "keep_hourly": counts[1], "keep_daily": counts[2], "keep_within": within}
-    hours, rpo, left = [quarter / 4 for quarter in quarters], half_hours / 2, []
-    for hour in hours:
-        plan = decide_retention(catalog_of(*left, snapshot(at(hour))), RetentionPolicy(**policy), now=at(hour))
-        left = [decision.snapshot for decision in plan.kept]
-    now = hours[-1] + 1
+    last, hourly, daily = keep_counts
+    policy = RetentionPolicy(keep_last=last, keep_hourly=hourly, keep_daily=daily, keep_within=keep_within)
+    rpo = rpo_half_hours * HOUR / 2
+    times = [at(quarter / 4) for quarter in quarters]
+    now = times[-1] + HOUR
+    all_snapshots = [snapshot(time) for time in times]
+    retained: list[Snapshot] = []
+    for newest in all_snapshots:  # As in production, retention runs after every snapshot.
+        plan = decide_retention(catalog_of(*retained, newest), policy, now=newest.taken_at)
+        retained = [decision.snapshot for decision in plan.kept]
 
-    truth = history(*hours, now=now, rpo=rpo, since=0)()
+    actual = rpo_history(all_snapshots, now=now, rpo=rpo, monitored_since=START)
+    before_pruning = rpo_history(all_snapshots, now=now, rpo=rpo, monitored_since=START, policy=policy)
+    after_pruning = rpo_history(retained, now=now, rpo=rpo, monitored_since=START, policy=policy)
 
-    assert_claims_no_more(history(*left, now=now, rpo=rpo, since=0, **policy)(), truth)
-    assert_claims_no_more(history(*hours, now=now, rpo=rpo, since=0, **policy)(), truth)
-    missed = sum(max(later - earlier - rpo, 0) for earlier, later in pairwise([0, *hours, now]))
-    assert (in_hours(truth.missed), in_hours(truth.met)) == (missed, now - missed)
+    assert_does_not_overstate(before_pruning, actual)
+    assert_does_not_overstate(after_pruning, actual)
+    gaps = [later - earlier for earlier, later in pairwise([START, *times, now])]
+    assert actual.missed == sum((gap - rpo for gap in gaps if gap > rpo), timedelta(0))
+    assert actual.met == now - START - actual.missed
 
 
-@given(QUARTERS, st.sets(st.integers(0, 39)), st.integers(0, 24 * 5), st.tuples(st.integers(0, 60), st.integers(1, 60)))
-def test_what_was_removed_without_a_line_is_never_told_as_missed_nor_as_kept(
-    quarters: list[int], removed: set[int], lines_since: int, window: tuple[int, int]
+@given(
+    quarters=QUARTER_HOURS,
+    deleted_indexes=st.sets(st.integers(0, 39)),
+    recorded_since=st.integers(0, 24 * 5).map(at),
+    since=st.integers(0, 60).map(at),
+    window_hours=st.integers(1, 60),
+)
+def test_unrecorded_deletions_never_increase_the_missed_or_met_time(
+    quarters: list[int], deleted_indexes: set[int], recorded_since: datetime, since: datetime, window_hours: int
 ) -> None:
-    everything = [snapshot(at(quarter / 4)) for quarter in quarters]
-    forgotten = [s for n, s in enumerate(everything[:-1]) if n in removed and s.taken_at < at(lines_since)]
+    all_snapshots = [snapshot(at(quarter / 4)) for quarter in quarters]
+    deleted = [
+        entry
+        for index, entry in enumerate(all_snapshots[:-1])
+        if index in deleted_indexes and entry.taken_at < recorded_since
+    ]
+    remaining = [entry for entry in all_snapshots if entry not in deleted]
 
-    def of(left: list[Snapshot], **known: object) -> RpoHistory:
-        past = RpoEvidence(
-            [snapshot_timing(s) for s in left], retained_times=[everything[-1].taken_at], monitored_since=BEGIN, **known
+    def compute(snapshots: list[Snapshot], **fields: object) -> RpoHistory:
+        timings = [snapshot_timing(entry) for entry in snapshots]
+        evidence = RpoEvidence(timings, retained_times=[all_snapshots[-1].taken_at], monitored_since=START, **fields)
+        until = since + window_hours * HOUR
+        return compute_rpo_history(
+            evidence, objective=3 * HOUR, target_share=0.99, since=since, until=until, now=at(200)
         )
-        since, until = at(window[0]), at(sum(window))
-        return compute_rpo_history(past, objective=3 * HOUR, target_share=0.99, since=since, until=until, now=at(200))
 
-    truth = of(everything, deletions_recorded_since=None, policy=RetentionPolicy())
-    told = of(
-        [s for s in everything if s not in forgotten],
-        deletions_recorded_since=at(lines_since),
-        policy=RetentionPolicy(keep_last=1),
-    )
+    actual = compute(all_snapshots, deletions_recorded_since=None, policy=KEEP_ALL)
+    reported = compute(remaining, deletions_recorded_since=recorded_since, policy=RetentionPolicy(keep_last=1))
 
-    assert_claims_no_more(told, truth)
-    assert told.worst <= truth.worst
+    assert_does_not_overstate(reported, actual)
+    assert reported.worst <= actual.worst

@@ -1,7 +1,6 @@
-"""Could this cluster be recovered right now? Each reason alone, over a cluster about which nothing else is to be said.
+"""The readiness verdict, which states whether the cluster could be recovered right now.
 
-A row of VERDICTS has the facts at 03:30, and the answer followed by the codes of its reasons, weightiest first. Notes
-change no answer, and have a table of their own.
+Each case changes a few facts about a cluster that is otherwise ready. The current time is 03:30.
 """
 
 from __future__ import annotations
@@ -42,266 +41,449 @@ from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel
 from etcd_dr.errors import Failure
 from etcd_dr.workflows.readiness.settings import drill_max_age, readiness_settings
 from fakes.catalog import catalog_of, moment, snapshot, with_proof
-from rows import rows
 
 NOW = moment("2026-08-20 03:30")
 DIGEST = Digest.of_sha256(b"0" * 32)
 PHASES = {"fetching": 10.0, "verifying": 5.0, "restoring": 5.0, "starting": 10.0, "comparing": 99.0}
-MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
-ALICE, BOB, CAROL = (frozenset({f"age1{name}"}) for name in ("alice", "bob", "carol"))
+MINUTE = timedelta(minutes=1)
+HOUR = timedelta(hours=1)
+DAY = timedelta(days=1)
+ALICE = frozenset({"age1alice"})
+BOB = frozenset({"age1bob"})
+CAROL = frozenset({"age1carol"})
+ACCESSIBLE = NodeAccess("cp1", "ssh cp1")
+INACCESSIBLE = NodeAccess("cp2", "ssh cp2", Failure("node.denied", "login denied", "Check the key."))
+UNREACHABLE = Failure("store.unreachable", "connection refused", "See: etcd-dr snapshot list")
+SA_KEY = "cp1/etc/kubernetes/pki/sa.key"
+K3S_TOKEN = "/var/lib/rancher/k3s/server/token"
+K3S_SETTINGS = ReadinessSettings(server=DistributionServer(K3S))
 
 
-def kept(*, missing: str = "", file: str = "") -> CompanionsFacts:
+def companion_files(*, missing: str = "", stored: str = "") -> CompanionsFacts:
     return CompanionsFacts(
         plain_digest=DIGEST,
         plain_size_bytes=1,
         stored_digest=DIGEST,
         stored_size_bytes=1,
         stages=(),
-        files=(CompanionEntry(name=file, size_bytes=1),) if file else (),
-        missing=(MissingCompanion(name=missing, reason="not there"),) if missing else (),
+        files=(CompanionEntry(name=stored, size_bytes=1),) if stored else (),
+        missing=(MissingCompanion(name=missing, reason="not found"),) if missing else (),
     )
 
 
-def drilled(one: Snapshot, result: str = "passed", *, days_ago: int = 0, **more: object) -> Snapshot:
-    record = DrillRecord(phases=PHASES, rto_seconds=30.0)
-    return with_proof(
-        one, VerificationLevel.RESTORABLE, VerificationResult(result), at=NOW - days_ago * DAY, drill=record, **more
-    )
-
-
-def plain(
-    at: str = "03:00", *, keys: frozenset[str] = frozenset(), state: str = "proven", **manifest: object
+def drilled(
+    base: Snapshot, result: VerificationResult = VerificationResult.PASSED, *, days_ago: int = 0, **fields: object
 ) -> Snapshot:
-    """A snapshot with its companions, encrypted for `keys`, that nobody compared, opened or drilled."""
-    age = (StageFacts(name="zstd"), StageFacts(name="age", parameters={"recipients": tuple(sorted(keys))}))
-    one = snapshot(f"2026-08-20 {at}", stages=age if keys else (), state=state)
-    return one.with_records(manifest=one.manifest.replace(**{"companions": kept()} | manifest))
+    record = DrillRecord(phases=PHASES, rto_seconds=30.0)
+    return with_proof(base, VerificationLevel.RESTORABLE, result, at=NOW - days_ago * DAY, drill=record, **fields)
 
 
-def sound(at: str = "03:00", **how: object) -> Snapshot:
-    """A snapshot about which there is nothing to say."""
-    return drilled(with_proof(plain(at, **how), VerificationLevel.CONSISTENT, at=NOW))
+def basic_snapshot(
+    at: str = "03:00", *, recipients: frozenset[str] = frozenset(), state: str = "proven", **manifest_fields: object
+) -> Snapshot:
+    """Return a snapshot with companion files that was never compared with the cluster, decrypted or drilled."""
+    stages = (StageFacts(name="zstd"), StageFacts(name="age", parameters={"recipients": tuple(sorted(recipients))}))
+    base = snapshot(f"2026-08-20 {at}", stages=stages if recipients else (), state=state)
+    return base.with_records(manifest=base.manifest.replace(**{"companions": companion_files()} | manifest_fields))
 
 
-def with_keys(at: str, live_keys: int, reason: str = "on-demand") -> Snapshot:
-    database = plain(at).manifest.database.replace(live_keys=live_keys)
-    return sound(at, reason=reason, database=database, expects=Expectations(events=0))
+def good_snapshot(at: str = "03:00", **options: object) -> Snapshot:
+    """Return a snapshot that passed every verification, including a drill."""
+    return drilled(with_proof(basic_snapshot(at, **options), VerificationLevel.CONSISTENT, at=NOW))
 
 
-ACCESSIBLE = NodeAccess("cp1", "ssh cp1")
-INACCESSIBLE = NodeAccess("cp2", "ssh cp2", Failure("node.denied", "the login is refused", "Check the key."))
+def snapshot_with_keys(at: str, *, count: int, reason: str = "on-demand") -> Snapshot:
+    database = basic_snapshot(at).manifest.database.replace(live_keys=count)
+    return good_snapshot(at, reason=reason, database=database, expects=Expectations(events=0))
 
 
-def facts(*snapshots: Snapshot, **more: object) -> ReadinessFacts:
-    """An hourly schedule, a store that was just read, and these snapshots; else two sound ones."""
-    known = ReadinessFacts(
+def make_facts(*snapshots: Snapshot, **overrides: object) -> ReadinessFacts:
+    """Describe a cluster with an hourly schedule and a store that was just read. The default is two good snapshots."""
+    defaults = ReadinessFacts(
         cluster="prod",
         now=NOW,
-        catalog=catalog_of(*snapshots or (sound("02:00"), sound())),
+        catalog=catalog_of(*snapshots or (good_snapshot("02:00"), good_snapshot())),
         read_at=NOW - timedelta(seconds=30),
         schedule_gap=HOUR,
         next_start_at=NOW + 30 * MINUTE,
         node_access=(ACCESSIBLE,),
     )
-    return replace(known, **more)
+    return replace(defaults, **overrides)
 
 
-def under(*snapshots: Snapshot, **terms: object) -> ReadinessFacts:
-    return facts(*snapshots, settings=ReadinessSettings(**terms))
+def assert_verdict(facts: ReadinessFacts, verdict: ReadinessVerdict, *, reasons: list[str]) -> None:
+    """Check the verdict and the codes of its reasons, in order. Notes are ignored."""
+    readiness = evaluate_readiness(facts)
+    assert readiness.verdict is verdict
+    assert [reason.code for reason in readiness.reasons if reason.severity is not ReadinessSeverity.NOTE] == reasons
 
 
-def at_hand(*keys: object, **more: object) -> ReadinessFacts:
-    """The newest snapshot is for Alice and Bob."""
-    return facts(sound(keys=ALICE | BOB), available_keys=AvailableKeys(*keys, **more))
-
-
-REFUSED = Failure("store.unreachable", "connection refused", "See: etcd-dr snapshot list")
-EMPTY, NOT_READ = facts(catalog=catalog_of()), facts(catalog=None, read_at=None)
-UNSCHEDULED = facts(schedule_gap=None, next_start_at=None)
-DAMAGED = (sound("02:10"), plain(state="damaged"))
-UNOPENED = drilled(plain(keys=ALICE | BOB), made_from=VerificationOrigin.SCRATCH)
-FULL, BARE, TRIPWIRE = with_keys("02:00", 4000), with_keys("03:00", 1000), MassDeletionThresholds()
-FALL = KeyCountDrop(keys_before=2000, before_at=NOW - 80 * MINUTE, keys_after=500, at=NOW - 80 * MINUTE)
-TRIPPED = replace(sound("02:00"), pin=Pin(at=FALL.at, by=PINNED_BY, reason="mass deletion", fall=FALL))
-SA_KEY, TOKEN = "cp1/etc/kubernetes/pki/sa.key", "/var/lib/rancher/k3s/server/token"
-NO_SA_KEY, NO_TOKEN = (
-    facts(sound(companions=kept(missing=SA_KEY))),
-    under(sound(companions=None), server=DistributionServer(K3S)),
-)
-
-VERDICTS = {
-    "no snapshot": (EMPTY, "no snapshot.none"),
-    **{
-        f"one that is {state} is not proven": (facts(plain(state=state)), "no snapshot.none_proven")
-        for state in ("unproven", "stored", "damaged", "diverged", "inconclusive")
-    },
-    "proofs bring no deleted data back": (
-        facts(replace(sound(), data=DataPresence.MISSING)),
-        "no snapshot.none_proven",
-    ),
-    "a damaged newest leaves an older one": (facts(*DAMAGED), "yes-but snapshot.newest_damaged"),
-    "an unproven newest": (facts(sound("02:10"), plain(state="stored")), "yes-but snapshot.newest_unproven"),
-    "ninety minutes are late for an hourly schedule": (facts(sound("01:59")), "yes-but snapshot.stale"),
-    "and early for a daily one": (facts(sound("01:59"), schedule_gap=DAY), "yes"),
-    "no schedule": (UNSCHEDULED, "yes-but schedule.none"),
-    "failed runs": (facts(failures=3), "yes-but snapshot.failing"),
-    "a store that does not answer": (facts(store_failure=REFUSED), "unknown store.unreachable"),
-    "before the first reading": (NOT_READ, "unknown store.not_asked"),
-    "a reader that hangs keeps no green light on": (facts(read_at=NOW - HOUR), "unknown store.reading_old"),
-    "an empty store that went away": (replace(EMPTY, store_failure=REFUSED), "no snapshot.none store.unreachable"),
-    "the weightiest reason comes first": (
-        facts(*DAMAGED, failures=1, store_failure=REFUSED),
-        "unknown store.unreachable snapshot.newest_damaged snapshot.failing",
-    ),
-    "a lost quorum": (facts(quorum=Quorum(QuorumVerdict.LOST_MAY_RETURN, "1 of 3")), "yes-but quorum.lost"),
-    "a quorum that is held": (facts(quorum=Quorum(QuorumVerdict.HELD, "3 of 3")), "yes"),
-    "what nobody ever restored is only a hope": (facts(plain()), "yes-but drill.never"),
-    "an inconclusive drill is none": (facts(drilled(plain(), "inconclusive")), "yes-but drill.never"),
-    "a drill of ten days ago counts": (facts(drilled(plain(), days_ago=10)), "yes"),
-    "unless it is said otherwise": (under(drilled(plain(), days_ago=10), drill_max_age=8 * DAY), "yes-but drill.stale"),
-    "the newest drill holds, of whichever snapshot": (
-        facts(drilled(sound("02:00"), "failed"), drilled(plain(), days_ago=3)),
-        "yes-but drill.failed",
-    ),
-    "proofs on the scratch copy try no key": (facts(UNOPENED), "yes-but key.never_tried"),
-    "a configured key needs no recorded test": (facts(UNOPENED, available_keys=AvailableKeys(BOB)), "yes"),
-    "opening the stored one does": (facts(with_proof(UNOPENED, VerificationLevel.INTACT, at=NOW)), "yes"),
-    "so does opening one for one of its keys": (facts(sound("02:00", keys=ALICE), UNOPENED), "yes"),
-    "or for both": (facts(sound("02:00", keys=ALICE | BOB), UNOPENED), "yes"),
-    "but not one that another key opens too": (
-        facts(sound("02:00", keys=BOB | CAROL), UNOPENED),
-        "yes-but key.never_tried",
-    ),
-    "an operator has no key at hand": (at_hand(), "yes"),
-    "the key at hand fits": (at_hand(BOB), "yes"),
-    "another key is at hand": (at_hand(CAROL), "yes-but key.not_at_hand"),
-    "a key that does not tell its recipient is no alarm": (at_hand(CAROL, ("/stick/key",)), "yes"),
-    "the next recipient is not at hand": (at_hand(BOB, next_recipients=CAROL), "yes-but key.next_not_at_hand"),
-    "nor has an operator that one": (at_hand(next_recipients=CAROL), "yes"),
-    "the two newest show that keys vanished": (facts(FULL, BARE, mass_deletion=TRIPWIRE), "yes-but data.mass_deletion"),
-    "an operator knows better": (facts(FULL, with_keys("03:00", 1000, "scheduled"), mass_deletion=TRIPWIRE), "yes"),
-    "without a tripwire nobody compares": (facts(FULL, BARE), "yes"),
-    "the newest is what a mass deletion left": (facts(TRIPPED, sound()), "yes-but data.mass_deletion"),
-    "which ends by itself": (under(TRIPPED, sound(), mass_deletion_hold=5 * MINUTE), "yes"),
-    "a companion is missing": (NO_SA_KEY, "yes-but companions.missing"),
-    "companions may be kept elsewhere": (facts(sound("02:00"), sound(companions=None)), "yes"),
-    "unless they are wanted": (under(sound(companions=None), keeps_companions=True), "yes-but companions.missing"),
-    "k3s needs its server token": (NO_TOKEN, "yes-but restore.server_token"),
-    "which may lie beside it": (
-        under(sound(companions=kept(file=f"local{TOKEN}")), server=DistributionServer(K3S)),
-        "yes",
-    ),
-    "the nodes are unknown": (facts(node_access=()), "yes-but nodes.not_checked"),
-    "one node is inaccessible": (facts(node_access=(ACCESSIBLE, INACCESSIBLE)), "yes-but nodes.no_access"),
-    "no node is accessible": (facts(node_access=(INACCESSIBLE,)), "no nodes.no_access"),
-    "a broken RTO": (under(rto_objective=timedelta(seconds=29)), "yes-but objective.rto"),
-    "a broken RPO": (under(rpo_objective=15 * MINUTE), "yes-but objective.rpo"),
-}
-
-
-@rows("known, verdict", VERDICTS)
-def test_readiness_is_judged(known: ReadinessFacts, verdict: str) -> None:
-    found = evaluate_readiness(known)
-
-    assert [
-        found.verdict.value,
-        *(r.code for r in found.reasons if r.severity is not ReadinessSeverity.NOTE),
-    ] == verdict.split()
-
-
-ROTATED = (sound("02:00", keys=ALICE | BOB), sound(keys=CAROL))
+OLDER = good_snapshot("02:10")
+DAMAGED = basic_snapshot(state="damaged")
 
 
 @pytest.mark.parametrize(
-    ("known", "notes"),
+    ("facts", "reasons"),
     [
-        pytest.param(facts(), "", id="nothing to say of a sound cluster"),
-        pytest.param(under(rto_objective=HOUR, rpo_objective=2 * HOUR), "", id="nor of objectives that are met"),
-        pytest.param(facts(node_access=None), "nodes.not_checked", id="the operator does not check node access"),
-        pytest.param(under(rto_objective=timedelta(seconds=31)), "objective.rto", id="an RTO at risk"),
-        pytest.param(under(rpo_objective=45 * MINUTE), "objective.rpo", id="an RPO at risk"),
-        pytest.param(facts(*ROTATED), "key.of_older", id="older ones are under another key"),
+        pytest.param(make_facts(catalog=catalog_of()), ["snapshot.none"], id="empty store"),
         pytest.param(
-            facts(*ROTATED, available_keys=AvailableKeys(CAROL)), "key.of_older", id="also for who has the new one"
+            make_facts(catalog=catalog_of(), store_failure=UNREACHABLE),
+            ["snapshot.none", "store.unreachable"],
+            id="empty store that became unreachable",
         ),
         pytest.param(
-            facts(snapshot("2026-08-19 03:00", state="damaged", pinned=True), sound("02:00"), sound()),
-            "pin.damaged",
-            id="a pinned one is damaged",
+            make_facts(replace(good_snapshot(), data=DataPresence.MISSING)),
+            ["snapshot.none_proven"],
+            id="data deleted after verification",
         ),
-        pytest.param(
-            facts(drilled(plain("01:00", state="stored")), plain(companions=None)),
-            "companions.not_kept snapshot.not_compared snapshot.only_one",
-            id="an only one, not compared, without companions",
-        ),
+        pytest.param(make_facts(node_access=(INACCESSIBLE,)), ["nodes.no_access"], id="no accessible node"),
     ],
 )
-def test_notes_change_nothing(known: ReadinessFacts, notes: str) -> None:
-    found = evaluate_readiness(known)
+def test_cluster_is_not_recoverable(facts: ReadinessFacts, reasons: list[str]) -> None:
+    assert_verdict(facts, ReadinessVerdict.NO, reasons=reasons)
 
-    assert (found.verdict, [(r.code, r.severity) for r in found.reasons]) == (
-        ReadinessVerdict.YES,
-        [(code, ReadinessSeverity.NOTE) for code in notes.split()],
+
+@pytest.mark.parametrize("state", ["unproven", "stored", "damaged", "diverged", "inconclusive"])
+def test_cluster_is_not_recoverable_without_a_verified_snapshot(state: str) -> None:
+    assert_verdict(make_facts(basic_snapshot(state=state)), ReadinessVerdict.NO, reasons=["snapshot.none_proven"])
+
+
+@pytest.mark.parametrize(
+    ("facts", "reason"),
+    [
+        pytest.param(make_facts(store_failure=UNREACHABLE), "store.unreachable", id="store unreachable"),
+        pytest.param(make_facts(catalog=None, read_at=None), "store.not_asked", id="store not read yet"),
+        pytest.param(make_facts(read_at=NOW - HOUR), "store.reading_old", id="store last read an hour ago"),
+    ],
+)
+def test_verdict_is_unknown_without_a_current_catalog(facts: ReadinessFacts, reason: str) -> None:
+    assert_verdict(facts, ReadinessVerdict.UNKNOWN, reasons=[reason])
+
+
+def test_most_severe_reason_comes_first() -> None:
+    facts = make_facts(OLDER, DAMAGED, failures=1, store_failure=UNREACHABLE)
+
+    assert_verdict(
+        facts, ReadinessVerdict.UNKNOWN, reasons=["store.unreachable", "snapshot.newest_damaged", "snapshot.failing"]
     )
 
 
 @pytest.mark.parametrize(
-    ("known", "field", "words"),
+    ("facts", "reason"),
     [
+        pytest.param(make_facts(OLDER, DAMAGED), "snapshot.newest_damaged", id="newest snapshot damaged"),
         pytest.param(
-            facts(store_failure=REFUSED),
-            "summary",
-            "last read 2026-08-20 03:29:30 UTC",
-            id="since when the store is silent",
+            make_facts(OLDER, basic_snapshot(state="stored")),
+            "snapshot.newest_unproven",
+            id="newest snapshot unverified",
+        ),
+        pytest.param(make_facts(good_snapshot("01:59")), "snapshot.stale", id="hourly snapshot is 91 minutes old"),
+        pytest.param(make_facts(schedule_gap=None, next_start_at=None), "schedule.none", id="no schedule"),
+        pytest.param(make_facts(failures=3), "snapshot.failing", id="failed runs"),
+        pytest.param(make_facts(quorum=Quorum(QuorumVerdict.LOST_MAY_RETURN, "1 of 3")), "quorum.lost", id="no quorum"),
+        pytest.param(make_facts(basic_snapshot()), "drill.never", id="no drill"),
+        pytest.param(
+            make_facts(drilled(basic_snapshot(), VerificationResult.INCONCLUSIVE)),
+            "drill.never",
+            id="inconclusive drill",
         ),
         pytest.param(
-            facts(FULL, BARE, mass_deletion=TRIPWIRE), "next_step", f"etcd-dr snapshot pin {FULL.id}", id="what to pin"
+            make_facts(drilled(basic_snapshot(), days_ago=10), settings=ReadinessSettings(drill_max_age=8 * DAY)),
+            "drill.stale",
+            id="drill older than the maximum age",
         ),
-        pytest.param(facts(TRIPPED, sound()), "summary", str(TRIPPED.id), id="what is pinned"),
-        pytest.param(NO_SA_KEY, "summary", SA_KEY, id="which companion is missing"),
-        pytest.param(NO_TOKEN, "next_step", TOKEN, id="where the token lies"),
+        pytest.param(
+            make_facts(
+                drilled(good_snapshot("02:00"), VerificationResult.FAILED), drilled(basic_snapshot(), days_ago=3)
+            ),
+            "drill.failed",
+            id="newest drill failed on an older snapshot",
+        ),
+        pytest.param(
+            make_facts(good_snapshot(companions=companion_files(missing=SA_KEY))),
+            "companions.missing",
+            id="one companion file missing",
+        ),
+        pytest.param(
+            make_facts(good_snapshot(companions=None), settings=ReadinessSettings(keeps_companions=True)),
+            "companions.missing",
+            id="companion files configured but not stored",
+        ),
+        pytest.param(
+            make_facts(good_snapshot(companions=None), settings=K3S_SETTINGS),
+            "restore.server_token",
+            id="k3s server token not stored",
+        ),
+        pytest.param(make_facts(node_access=()), "nodes.not_checked", id="unknown nodes"),
+        pytest.param(make_facts(node_access=(ACCESSIBLE, INACCESSIBLE)), "nodes.no_access", id="one inaccessible node"),
+        pytest.param(
+            make_facts(settings=ReadinessSettings(rto_objective=timedelta(seconds=29))),
+            "objective.rto",
+            id="RTO broken",
+        ),
+        pytest.param(
+            make_facts(settings=ReadinessSettings(rpo_objective=15 * MINUTE)), "objective.rpo", id="RPO broken"
+        ),
     ],
 )
-def test_reason_names_what_it_is_about(known: ReadinessFacts, field: str, words: str) -> None:
-    assert words in getattr(evaluate_readiness(known).reasons[0], field)
+def test_cluster_is_recoverable_with_a_warning(facts: ReadinessFacts, reason: str) -> None:
+    assert_verdict(facts, ReadinessVerdict.YES_BUT, reasons=[reason])
 
 
-def test_loss_grows_until_the_next_snapshot_and_counts_from_the_one_that_a_recovery_begins_with() -> None:
-    well, unscheduled, damaged, empty = map(evaluate_readiness, (facts(), UNSCHEDULED, facts(*DAMAGED), EMPTY))
+@pytest.mark.parametrize(
+    "facts",
+    [
+        pytest.param(make_facts(good_snapshot("01:59"), schedule_gap=DAY), id="daily snapshot is 91 minutes old"),
+        pytest.param(make_facts(quorum=Quorum(QuorumVerdict.HELD, "3 of 3")), id="cluster has quorum"),
+        pytest.param(make_facts(drilled(basic_snapshot(), days_ago=10)), id="drill is ten days old"),
+        pytest.param(
+            make_facts(good_snapshot("02:00"), good_snapshot(companions=None)), id="companion files not configured"
+        ),
+        pytest.param(
+            make_facts(good_snapshot(companions=companion_files(stored=f"local{K3S_TOKEN}")), settings=K3S_SETTINGS),
+            id="k3s server token stored as a companion file",
+        ),
+    ],
+)
+def test_cluster_is_recoverable_without_warnings(facts: ReadinessFacts) -> None:
+    assert_verdict(facts, ReadinessVerdict.YES, reasons=[])
 
-    assert (well.rpo.age, well.rpo.projected, unscheduled.rpo.projected) == (30 * MINUTE, HOUR, None)
-    assert (damaged.source, damaged.rpo.age) == (DAMAGED[0], 80 * MINUTE)
-    assert (empty.source, empty.rpo, empty.estimate) == (None, None, None)
+
+NEVER_DECRYPTED = drilled(basic_snapshot(recipients=ALICE | BOB), made_from=VerificationOrigin.SCRATCH)
 
 
-def test_summary_is_the_weightiest_reason_and_what_was_read_last_is_told() -> None:
-    silent = evaluate_readiness(facts(*DAMAGED, failures=1, store_failure=REFUSED))
-
-    assert evaluate_readiness(facts()).summary == "yes"
-    assert silent.summary.startswith("unknown: cannot read the store")
-    assert silent.source == DAMAGED[0]
+def test_verifying_the_scratch_copy_does_not_test_the_key() -> None:
+    assert_verdict(make_facts(NEVER_DECRYPTED), ReadinessVerdict.YES_BUT, reasons=["key.never_tried"])
 
 
-def test_estimate_is_what_a_drill_measured_and_what_the_nodes_add() -> None:
-    """Without a drill, typical rates are taken and named. Data directories are built and placed two at a time."""
-    large = {"database": plain().manifest.database.replace(size_bytes=1_000_000_000)}
+def test_configured_key_needs_no_recorded_test() -> None:
+    assert_verdict(make_facts(NEVER_DECRYPTED, available_keys=AvailableKeys(BOB)), ReadinessVerdict.YES, reasons=[])
+
+
+def test_verifying_the_stored_snapshot_tests_the_key() -> None:
+    facts = make_facts(with_proof(NEVER_DECRYPTED, VerificationLevel.INTACT, at=NOW))
+
+    assert_verdict(facts, ReadinessVerdict.YES, reasons=[])
+
+
+@pytest.mark.parametrize("recipients", [ALICE, ALICE | BOB], ids=["subset of the recipients", "same recipients"])
+def test_decrypting_an_older_snapshot_tests_the_key(recipients: frozenset[str]) -> None:
+    facts = make_facts(good_snapshot("02:00", recipients=recipients), NEVER_DECRYPTED)
+
+    assert_verdict(facts, ReadinessVerdict.YES, reasons=[])
+
+
+def test_decrypting_a_snapshot_with_an_additional_recipient_does_not_test_the_key() -> None:
+    facts = make_facts(good_snapshot("02:00", recipients=BOB | CAROL), NEVER_DECRYPTED)
+
+    assert_verdict(facts, ReadinessVerdict.YES_BUT, reasons=["key.never_tried"])
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        pytest.param(AvailableKeys(), id="operator without keys"),
+        pytest.param(AvailableKeys(next_recipients=CAROL), id="operator without keys and with a new recipient"),
+        pytest.param(AvailableKeys(BOB), id="matching key"),
+        pytest.param(AvailableKeys(CAROL, opaque_identities=("/stick/key",)), id="key with an unknown recipient"),
+    ],
+)
+def test_does_not_warn_unless_the_available_keys_are_certainly_wrong(keys: AvailableKeys) -> None:
+    facts = make_facts(good_snapshot(recipients=ALICE | BOB), available_keys=keys)
+
+    assert_verdict(facts, ReadinessVerdict.YES, reasons=[])
+
+
+@pytest.mark.parametrize(
+    ("keys", "reason"),
+    [
+        pytest.param(AvailableKeys(CAROL), "key.not_at_hand", id="newest snapshot"),
+        pytest.param(AvailableKeys(BOB, next_recipients=CAROL), "key.next_not_at_hand", id="next snapshot"),
+    ],
+)
+def test_warns_if_the_available_keys_cannot_decrypt_a_snapshot(keys: AvailableKeys, reason: str) -> None:
+    facts = make_facts(good_snapshot(recipients=ALICE | BOB), available_keys=keys)
+
+    assert_verdict(facts, ReadinessVerdict.YES_BUT, reasons=[reason])
+
+
+BEFORE_DELETION = snapshot_with_keys("02:00", count=4000)
+AFTER_DELETION = snapshot_with_keys("03:00", count=1000)
+KEY_DROP = KeyCountDrop(keys_before=2000, before_at=NOW - 80 * MINUTE, keys_after=500, at=NOW - 80 * MINUTE)
+AUTO_PINNED = replace(
+    good_snapshot("02:00"), pin=Pin(at=KEY_DROP.at, by=PINNED_BY, reason="mass deletion", fall=KEY_DROP)
+)
+
+
+def test_detects_a_mass_deletion_between_the_two_newest_snapshots() -> None:
+    facts = make_facts(BEFORE_DELETION, AFTER_DELETION, mass_deletion=MassDeletionThresholds())
+
+    assert_verdict(facts, ReadinessVerdict.YES_BUT, reasons=["data.mass_deletion"])
+
+
+def test_leaves_mass_deletion_detection_for_scheduled_snapshots_to_the_operator() -> None:
+    scheduled = snapshot_with_keys("03:00", count=1000, reason="scheduled")
+    facts = make_facts(BEFORE_DELETION, scheduled, mass_deletion=MassDeletionThresholds())
+
+    assert_verdict(facts, ReadinessVerdict.YES, reasons=[])
+
+
+def test_ignores_key_counts_if_mass_deletion_detection_is_disabled() -> None:
+    assert_verdict(make_facts(BEFORE_DELETION, AFTER_DELETION), ReadinessVerdict.YES, reasons=[])
+
+
+def test_warns_if_a_snapshot_was_pinned_because_of_a_mass_deletion() -> None:
+    assert_verdict(make_facts(AUTO_PINNED, good_snapshot()), ReadinessVerdict.YES_BUT, reasons=["data.mass_deletion"])
+
+
+def test_mass_deletion_warning_expires() -> None:
+    facts = make_facts(AUTO_PINNED, good_snapshot(), settings=ReadinessSettings(mass_deletion_hold=5 * MINUTE))
+
+    assert_verdict(facts, ReadinessVerdict.YES, reasons=[])
+
+
+KEY_ROTATION = (good_snapshot("02:00", recipients=ALICE | BOB), good_snapshot(recipients=CAROL))
+
+
+@pytest.mark.parametrize(
+    ("facts", "notes"),
+    [
+        pytest.param(make_facts(), [], id="ready cluster"),
+        pytest.param(
+            make_facts(settings=ReadinessSettings(rto_objective=HOUR, rpo_objective=2 * HOUR)), [], id="objectives met"
+        ),
+        pytest.param(make_facts(node_access=None), ["nodes.not_checked"], id="the operator does not check node access"),
+        pytest.param(
+            make_facts(settings=ReadinessSettings(rto_objective=timedelta(seconds=31))),
+            ["objective.rto"],
+            id="RTO at risk",
+        ),
+        pytest.param(
+            make_facts(settings=ReadinessSettings(rpo_objective=45 * MINUTE)), ["objective.rpo"], id="RPO at risk"
+        ),
+        pytest.param(make_facts(*KEY_ROTATION), ["key.of_older"], id="older snapshots need another key"),
+        pytest.param(
+            make_facts(*KEY_ROTATION, available_keys=AvailableKeys(CAROL)),
+            ["key.of_older"],
+            id="only the new key is available",
+        ),
+        pytest.param(
+            make_facts(
+                snapshot("2026-08-19 03:00", state="damaged", pinned=True), good_snapshot("02:00"), good_snapshot()
+            ),
+            ["pin.damaged"],
+            id="pinned snapshot damaged",
+        ),
+        pytest.param(
+            make_facts(drilled(basic_snapshot("01:00", state="stored")), basic_snapshot(companions=None)),
+            ["companions.not_kept", "snapshot.not_compared", "snapshot.only_one"],
+            id="several notes",
+        ),
+    ],
+)
+def test_notes_do_not_affect_the_verdict(facts: ReadinessFacts, notes: list[str]) -> None:
+    readiness = evaluate_readiness(facts)
+
+    assert readiness.verdict is ReadinessVerdict.YES
+    assert [reason.code for reason in readiness.reasons] == notes
+    assert all(reason.severity is ReadinessSeverity.NOTE for reason in readiness.reasons)
+
+
+@pytest.mark.parametrize(
+    ("facts", "detail"),
+    [
+        pytest.param(make_facts(store_failure=UNREACHABLE), "last read 2026-08-20 03:29:30 UTC", id="last read time"),
+        pytest.param(make_facts(AUTO_PINNED, good_snapshot()), str(AUTO_PINNED.id), id="pinned snapshot"),
+        pytest.param(make_facts(good_snapshot(companions=companion_files(missing=SA_KEY))), SA_KEY, id="missing file"),
+    ],
+)
+def test_reason_includes_the_relevant_detail(facts: ReadinessFacts, detail: str) -> None:
+    assert detail in evaluate_readiness(facts).reasons[0].summary
+
+
+def test_hint_suggests_pinning_the_last_snapshot_before_a_mass_deletion() -> None:
+    facts = make_facts(BEFORE_DELETION, AFTER_DELETION, mass_deletion=MassDeletionThresholds())
+
+    assert f"etcd-dr snapshot pin {BEFORE_DELETION.id}" in evaluate_readiness(facts).reasons[0].next_step
+
+
+def test_hint_includes_the_path_of_the_k3s_server_token() -> None:
+    facts = make_facts(good_snapshot(companions=None), settings=K3S_SETTINGS)
+
+    assert K3S_TOKEN in evaluate_readiness(facts).reasons[0].next_step
+
+
+def test_projects_the_data_loss_until_the_next_scheduled_snapshot() -> None:
+    scheduled = evaluate_readiness(make_facts())
+    unscheduled = evaluate_readiness(make_facts(schedule_gap=None, next_start_at=None))
+
+    assert scheduled.rpo.age == 30 * MINUTE
+    assert scheduled.rpo.projected == HOUR
+    assert unscheduled.rpo.projected is None
+
+
+def test_data_loss_is_the_age_of_the_snapshot_that_a_recovery_would_use() -> None:
+    readiness = evaluate_readiness(make_facts(OLDER, DAMAGED))
+
+    assert readiness.source == OLDER
+    assert readiness.rpo.age == 80 * MINUTE
+
+
+def test_empty_store_has_no_source_and_no_estimates() -> None:
+    readiness = evaluate_readiness(make_facts(catalog=catalog_of()))
+
+    assert readiness.source is None
+    assert readiness.rpo is None
+    assert readiness.estimate is None
+
+
+def test_summary_of_a_ready_cluster_is_yes() -> None:
+    assert evaluate_readiness(make_facts()).summary == "yes"
+
+
+def test_reports_an_unreachable_store_and_keeps_the_last_known_source() -> None:
+    readiness = evaluate_readiness(make_facts(OLDER, DAMAGED, failures=1, store_failure=UNREACHABLE))
+
+    assert readiness.summary.startswith("unknown: cannot read the store")
+    assert readiness.source == OLDER
+
+
+def test_recovery_time_is_the_drill_time_plus_the_work_on_the_nodes() -> None:
+    estimate = evaluate_readiness(make_facts(good_snapshot())).estimate
+
+    assert estimate.restore_seconds == 30.0
+    assert estimate.nodes_seconds == 20.0
+    assert estimate.seconds == 50.0
+    assert estimate.basis is RtoBasis.DRILL
+
+
+def test_recovery_time_is_estimated_from_typical_rates_without_a_drill() -> None:
+    estimate = evaluate_readiness(make_facts(basic_snapshot())).estimate
+
+    assert estimate.basis is RtoBasis.ESTIMATE
+    assert estimate.drilled_at is None
+
+
+def test_three_nodes_take_longer_to_recover_than_one() -> None:
+    """Data directories are built and installed two at a time."""
+    database = basic_snapshot().manifest.database.replace(size_bytes=1_000_000_000)
     members = tuple(TopologyMember(id=str(n), name=f"m{n}", peer_urls=(), client_urls=()) for n in range(3))
-    each = (sound(), plain(), sound(**large), sound(**large, topology=members))
 
-    measured, guessed, alone, three = (evaluate_readiness(facts(one)).estimate for one in each)
+    one_node = evaluate_readiness(make_facts(good_snapshot(database=database))).estimate
+    three_nodes = evaluate_readiness(make_facts(good_snapshot(database=database, topology=members))).estimate
 
-    assert (measured.restore_seconds, measured.nodes_seconds, measured.seconds) == (30.0, 20.0, 50.0)
-    assert (measured.basis, guessed.basis, guessed.drilled_at) == (RtoBasis.DRILL, RtoBasis.ESTIMATE, None)
-    assert three.nodes_seconds > alone.nodes_seconds
+    assert three_nodes.nodes_seconds > one_node.nodes_seconds
 
 
-def test_document_keeps_what_is_not_known_as_null() -> None:
-    whole, empty = (ReadinessDocument.of(evaluate_readiness(each)).to_dict() for each in (facts(), NOT_READ))
+def test_json_document_uses_null_for_unknown_values() -> None:
+    ready = ReadinessDocument.of(evaluate_readiness(make_facts())).to_dict()
+    unknown = ReadinessDocument.of(evaluate_readiness(make_facts(catalog=None, read_at=None))).to_dict()
 
-    assert set(whole) == set(empty)
-    assert (whole["recoverable"], whole["exit_status"], whole["as_of"]) == ("yes", 0, "2026-08-20T03:29:30Z")
-    assert (empty["recoverable"], empty["exit_status"], empty["loss_seconds"]) == ("unknown", 3, None)
+    assert set(ready) == set(unknown)
+    assert (ready["recoverable"], ready["exit_status"]) == ("yes", 0)
+    assert ready["as_of"] == "2026-08-20T03:29:30Z"
+    assert (unknown["recoverable"], unknown["exit_status"]) == ("unknown", 3)
+    assert unknown["loss_seconds"] is None
 
 
 CONFIG = """
@@ -318,19 +500,27 @@ stores:
 """
 
 
-def test_terms_are_as_configured() -> None:
-    """A store that takes ten seconds is not unknown because somebody reads it every second."""
+def test_settings_come_from_the_configuration() -> None:
     (target,) = resolve_all(parse_config(CONFIG, {}, subject="the test"))
 
-    terms, hasty = (readiness_settings(target, now=NOW, reading_interval=each) for each in (10 * MINUTE, MINUTE / 60))
+    settings = readiness_settings(target, now=NOW, reading_interval=10 * MINUTE)
 
-    assert (terms.platform, terms.keeps_companions) == ("static-pod", True)
-    assert (terms.rto_objective, terms.rpo_objective) == (15 * MINUTE, 2 * HOUR)
-    assert (terms.reading_max_age, hasty.reading_max_age) == (40 * MINUTE, 2 * MINUTE)
+    assert settings.platform == "static-pod"
+    assert settings.keeps_companions
+    assert settings.rto_objective == 15 * MINUTE
+    assert settings.rpo_objective == 2 * HOUR
+    assert settings.reading_max_age == 40 * MINUTE
+
+
+def test_catalog_stays_current_for_at_least_two_minutes() -> None:
+    """A store that takes ten seconds to respond must not become unknown because it is polled every second."""
+    (target,) = resolve_all(parse_config(CONFIG, {}, subject="the test"))
+
+    assert readiness_settings(target, now=NOW, reading_interval=timedelta(seconds=1)).reading_max_age == 2 * MINUTE
 
 
 @pytest.mark.parametrize(
-    ("said", "age"),
+    ("drill_yaml", "age"),
     [
         ("max_age: 30d", 30 * DAY),
         ('max_age: 30d, cron: "0 4 * * *"', 30 * DAY),
@@ -338,8 +528,8 @@ def test_terms_are_as_configured() -> None:
         ("", None),
     ],
 )
-def test_age_of_drills_is_said_or_follows_from_their_schedule(said: str, age: timedelta | None) -> None:
-    """One answer for health, readiness, kit and metrics: of a schedule's drills one may fail, two in a row may not."""
-    (target,) = resolve_all(parse_config(CONFIG.replace("max_age: 30d", said), {}, subject="the test"))
+def test_maximum_drill_age_is_configured_or_derived_from_the_schedule(drill_yaml: str, age: timedelta | None) -> None:
+    """Health, readiness, the kit and the metrics share this limit. It tolerates one failed scheduled drill."""
+    (target,) = resolve_all(parse_config(CONFIG.replace("max_age: 30d", drill_yaml), {}, subject="the test"))
 
     assert drill_max_age(target, now=NOW) == readiness_settings(target, now=NOW).drill_max_age == age

@@ -1,4 +1,4 @@
-"""What a member's next start goes by, read from its files: raft snapshots, and requests of v2 in the log."""
+"""Reading the raft snapshots and v2 requests that determine whether a member can start after an upgrade."""
 
 from __future__ import annotations
 
@@ -31,50 +31,54 @@ from etcd_dr.domain.write_ahead_log import parse_wal_file
 from etcd_dr.errors import Cancelled, NodeFault
 from fakes.member_log import MemberLogFile, put
 
-OWN = {"0": {"members": {"1": {"attributes": "{}"}, "8e9e05c52164694d": {}}, "version": "3.5.0"}}
-"""What every store has: etcd's own members and version. A mapping is a directory."""
-ATTRIBUTES, VERSION = "/0/members/8e9e05c52164694d/attributes", "/0/version"
+INTERNAL_KEYS = {"0": {"members": {"1": {"attributes": "{}"}, "8e9e05c52164694d": {}}, "version": "3.5.0"}}
+"""The member list and version that every v2 store contains. A mapping represents a directory."""
+ATTRIBUTES = "/0/members/8e9e05c52164694d/attributes"
+VERSION = "/0/version"
 
 
 def node(content: object) -> dict[str, Any]:
     """Return a node of the store as etcd writes it (api/v2store/node.go)."""
     if isinstance(content, Mapping):
-        return {"Path": "", "Value": "", "Children": {name: node(each) for name, each in content.items()}}
+        return {"Path": "", "Value": "", "Children": {name: node(child) for name, child in content.items()}}
     return {"Path": "", "Value": content, "Children": None}
 
 
-def store(content: Mapping[str, object]) -> bytes:
+def v2_store(content: Mapping[str, object]) -> bytes:
     return json.dumps({"Root": node(content), "CurrentIndex": 7}).encode()
 
 
 def conf_state(*, voters: tuple[int, ...] = (1,), learners: tuple[int, ...] = ()) -> bytes:
-    return b"".join([*(encode_field(1, each) for each in voters), *(encode_field(2, each) for each in learners)])
+    return b"".join(
+        [*(encode_field(1, member) for member in voters), *(encode_field(2, member) for member in learners)]
+    )
 
 
 def snapshot(data: bytes, *, raft: bytes = conf_state(), checksum: int | None = None, index: int = 900) -> bytes:
-    """Return a file `member/snap/*.snap` of term 3."""
+    """Return the contents of a `member/snap/*.snap` file for term 3."""
     metadata = encode_field(1, raft) + encode_field(2, index) + encode_field(3, 3)
     body = (encode_field(1, data) if data else b"") + encode_field(2, metadata)
     return encode_field(1, crc32c(body) if checksum is None else checksum) + encode_field(2, body)
 
 
-def test_raft_snapshot_tells_where_it_ends_and_who_is_a_member() -> None:
-    """Up to 3.5 this is the member list that counts."""
-    found = read_raft_snapshot(snapshot(store(OWN), raft=conf_state(voters=(1, 2), learners=(1 << 63,))))
+def test_reads_the_index_term_and_members_of_a_raft_snapshot() -> None:
+    """Up to etcd 3.5, this member list is authoritative."""
+    parsed = read_raft_snapshot(snapshot(v2_store(INTERNAL_KEYS), raft=conf_state(voters=(1, 2), learners=(1 << 63,))))
 
     raft = RaftMembers(frozenset({1, 2}), frozenset({1 << 63}))
-    assert found == RaftSnapshot(900, 3, raft, frozenset({1, 0x8E9E05C52164694D}))
+    assert parsed == RaftSnapshot(900, 3, raft, frozenset({1, 0x8E9E05C52164694D}))
 
 
-def test_raft_snapshot_of_37_has_no_store() -> None:
-    """Nothing is said of members then, which is not the same as that there are none."""
-    found = read_raft_snapshot(snapshot(b""))
+def test_members_are_unknown_in_a_raft_snapshot_without_a_v2_store() -> None:
+    """etcd 3.7 writes such snapshots."""
+    parsed = read_raft_snapshot(snapshot(b""))
 
-    assert (found.members, found.user_paths) == (None, ())
+    assert parsed.members is None
+    assert parsed.user_paths == ()
 
 
 @pytest.mark.parametrize(
-    ("content", "named"),
+    ("content", "paths"),
     [
         pytest.param({}, (), id="none"),
         pytest.param({"1": {}}, (), id="an empty root"),
@@ -84,14 +88,14 @@ def test_raft_snapshot_of_37_has_no_store() -> None:
             ("/k0", "/k1", "/k2", "/k3", "/k4"),
             id="only the first few",
         ),
-        pytest.param({"2": {"users": {}, "roles": {}, "enabled": "false"}}, (), id="users are gone"),
+        pytest.param({"2": {"users": {}, "roles": {}, "enabled": "false"}}, (), id="deleted users"),
         pytest.param({"2": {"users": {"root": "{}"}, "roles": {}}}, ("/2/users",), id="users"),
         pytest.param({"3": {"old": "x"}}, ("/3/old",), id="another root"),
     ],
 )
-def test_content_of_users_is_named(content: Mapping[str, object], named: tuple[str, ...]) -> None:
-    """3.6 does not start with any of it. The paths are those that the v2 API takes."""
-    assert read_raft_snapshot(snapshot(store({**OWN, **content}))).user_paths == named
+def test_lists_user_data_in_the_v2_store(content: Mapping[str, object], paths: tuple[str, ...]) -> None:
+    """etcd 3.6 does not start with such data. The paths have the form that the v2 API accepts."""
+    assert read_raft_snapshot(snapshot(v2_store({**INTERNAL_KEYS, **content}))).user_paths == paths
 
 
 @pytest.mark.parametrize(
@@ -99,30 +103,30 @@ def test_content_of_users_is_named(content: Mapping[str, object], named: tuple[s
     [
         pytest.param(b"", id="empty"),
         pytest.param(bytes(200), id="zeros"),
-        pytest.param(snapshot(store(OWN))[:-1], id="cut off"),
-        pytest.param(snapshot(store(OWN), checksum=1), id="another checksum"),
-        pytest.param(snapshot(store(OWN)).replace(b"8e9e", b"8e9f"), id="a changed byte"),
-        pytest.param(snapshot(store(OWN), raft=b"\x0a\xff"), id="members cut off"),
+        pytest.param(snapshot(v2_store(INTERNAL_KEYS))[:-1], id="truncated"),
+        pytest.param(snapshot(v2_store(INTERNAL_KEYS), checksum=1), id="wrong checksum"),
+        pytest.param(snapshot(v2_store(INTERNAL_KEYS)).replace(b"8e9e", b"8e9f"), id="a changed byte"),
+        pytest.param(snapshot(v2_store(INTERNAL_KEYS), raft=b"\x0a\xff"), id="truncated member list"),
         pytest.param(snapshot(b"{}"), id="a store without root"),
-        pytest.param(snapshot(b'{"Root": '), id="a store cut off"),
+        pytest.param(snapshot(b'{"Root": '), id="truncated store"),
         pytest.param(snapshot(b"[]"), id="a list"),
-        pytest.param(snapshot(b"[" * 100_000), id="boxes in boxes"),
-        pytest.param(snapshot(b"\xff\xfe"), id="no text"),
+        pytest.param(snapshot(b"[" * 100_000), id="deeply nested JSON"),
+        pytest.param(snapshot(b"\xff\xfe"), id="invalid UTF-8"),
     ],
 )
 def test_damaged_raft_snapshot_is_unreadable(raw: bytes) -> None:
-    """etcd goes on with the one before, and so does who asks here: a wrong answer would be believed."""
+    """The error lets the caller fall back to the previous snapshot, as etcd does."""
     with pytest.raises(RaftSnapshotUnreadable):
         read_raft_snapshot(raw)
 
 
 def request(method: str, path: str = "", *, number: int = 5) -> bytes:
-    """Return an etcdserverpb.Request as 3.4 and 3.5 log it: with its number, and with fields that are empty."""
+    """Return an etcdserverpb.Request as etcd 3.4 and 3.5 log it, including its ID and empty fields."""
     return encode_field(1, number) + encode_field(2, method) + encode_field(3, path) + encode_field(4, "")
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "is_own"),
+    ("method", "path", "is_internal"),
     [
         ("PUT", ATTRIBUTES, True),
         ("PUT", VERSION, True),
@@ -134,18 +138,20 @@ def request(method: str, path: str = "", *, number: int = 5) -> bytes:
         ("SYNC", "", False),
     ],
 )
-@pytest.mark.parametrize("is_wrapped", [False, True], ids=["as 3.4", "in a request of v3"])
-def test_request_is_own_only_where_36_takes_it(method: str, path: str, *, is_own: bool, is_wrapped: bool) -> None:
-    """apply_v2.go, v2ToV3Request: all else ends a member of 3.6 at its start."""
-    written = request(method, path)
-    [raw] = with_log([encode_field(2, written) if is_wrapped else written]).files.values()
+@pytest.mark.parametrize("is_wrapped", [False, True], ids=["unwrapped as in 3.4", "wrapped in a v3 request"])
+def test_v2_request_is_internal_only_if_etcd_3_6_accepts_it(
+    method: str, path: str, *, is_internal: bool, is_wrapped: bool
+) -> None:
+    """Any other request crashes etcd 3.6 at startup (apply_v2.go, v2ToV3Request)."""
+    encoded = request(method, path)
+    [raw] = with_wal_files([encode_field(2, encoded) if is_wrapped else encoded]).files.values()
 
-    assert list(v2_requests(raw, parse_wal_file(raw), after_index=0)) == [V2Request(1, method, path, is_own)]
-    assert any(mark in written for mark in V2_MARKERS), "files without such a mark are not read at all"
+    assert list(v2_requests(raw, parse_wal_file(raw), after_index=0)) == [V2Request(1, method, path, is_internal)]
+    assert any(marker in encoded for marker in V2_MARKERS), "files without a marker are skipped"
 
 
-def test_requests_of_v3_and_changes_of_members_are_no_requests_of_v2() -> None:
-    """Also one whose key reads like a method."""
+def test_v3_requests_and_membership_changes_are_not_v2_requests() -> None:
+    """This includes a v3 request whose key is the name of a v2 method."""
     log = MemberLogFile()
     log.add(put(b"PUT", b"/1/x"))
     log.entry(request("PUT", "/1/x"), kind=1)
@@ -165,13 +171,13 @@ def raft_snapshot(index: int) -> tuple[str, bytes]:
 
 
 @dataclass
-class Files:
-    """Implements ports.control_plane.MemberFiles over bytes; `faults` are raised instead of an answer."""
+class FakeMemberFiles:
+    """An in-memory ports.control_plane.MemberFiles. Reading a file that is listed in `faults` raises that error."""
 
     files: dict[str, bytes] = field(default_factory=dict)
     faults: dict[str, Exception] = field(default_factory=dict)
     read_names: list[str] = field(default_factory=list)
-    most_bytes: int = 0
+    largest_read_bytes: int = 0
 
     @property
     def snapshots(self) -> Sequence[str]:
@@ -188,7 +194,7 @@ class Files:
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
         self.read_names.append(name)
-        self.most_bytes = max(self.most_bytes, len(self.files.get(name, b"")[:limit_bytes]))
+        self.largest_read_bytes = max(self.largest_read_bytes, len(self.files.get(name, b"")[:limit_bytes]))
         if name in self.faults:
             raise self.faults[name]
         return self.files[name][:limit_bytes]
@@ -198,9 +204,10 @@ class Files:
         return {name: offset for name, offset in last.items() if offset >= 0}
 
 
-def with_log(*requests: Sequence[bytes]) -> Files:
-    """Return the files of a member with a log file for each of these."""
-    log, files = MemberLogFile(), Files()
+def with_wal_files(*requests: Sequence[bytes]) -> FakeMemberFiles:
+    """Return member files with one WAL file per list of entries."""
+    log = MemberLogFile()
+    files = FakeMemberFiles()
     for sequence, entries in enumerate(requests, 1):
         for entry in entries:
             log.entry(entry)
@@ -209,93 +216,101 @@ def with_log(*requests: Sequence[bytes]) -> Files:
     return files
 
 
-ITS_OWN, PROBE, KEY = request("PUT", "/0/version"), request("QGET", "/"), request("PUT", "/1/a")
+INTERNAL_PUT = request("PUT", "/0/version")
+PROBE = request("QGET", "/")
+USER_PUT = request("PUT", "/1/a")
 
 
-CUT_SNAPSHOT = {raft_snapshot(1)[0]: raft_snapshot(1)[1][:-1]}
+TRUNCATED_SNAPSHOT = {raft_snapshot(1)[0]: raft_snapshot(1)[1][:-1]}
 
 
 @pytest.mark.parametrize(
     ("files", "paths", "unread"),
     [
         pytest.param(
-            with_log([ITS_OWN, PROBE, KEY]),
+            with_wal_files([INTERNAL_PUT, PROBE, USER_PUT]),
             ["/1/a", "/", "/0/version"],
             set(),
-            id="users first, then probes, at last etcd",
+            id="user requests sort before probes and internal requests",
         ),
         pytest.param(
-            with_log([KEY + encode_field(4, bytes(500_000)), b""]), ["/1/a"], set(), id="a very large request"
+            with_wal_files([USER_PUT + encode_field(4, bytes(500_000)), b""]),
+            ["/1/a"],
+            set(),
+            id="a very large request",
         ),
-        pytest.param(Files(), [], {LOG}, id="a log that lies elsewhere may have anything"),
+        pytest.param(FakeMemberFiles(), [], {LOG}, id="WAL in another directory"),
         pytest.param(
-            Files(with_log([KEY]).files | CUT_SNAPSHOT),
+            FakeMemberFiles(with_wal_files([USER_PUT]).files | TRUNCATED_SNAPSHOT),
             [],
             {RAFT_SNAPSHOT, LOG},
-            id="no raft snapshot tells what counts",
+            id="no readable raft snapshot",
         ),
         pytest.param(
-            Files(with_log([KEY]).files, {"db": PeekFailed("torn")}),
+            FakeMemberFiles(with_wal_files([USER_PUT]).files, {"db": PeekFailed("torn")}),
             ["/1/a"],
             {DATABASE},
-            id="a torn database hides no log",
+            id="torn database",
         ),
         pytest.param(
-            Files(with_log([KEY]).files, {"db": NodeFault("no answer")}),
+            FakeMemberFiles(with_wal_files([USER_PUT]).files, {"db": NodeFault("no response")}),
             ["/1/a"],
             {DATABASE},
-            id="nor one that is not sent",
+            id="database transfer fails",
         ),
     ],
 )
-def test_requests_and_what_was_not_read(files: Files, paths: list[str], unread: set[str]) -> None:
-    found = read_member_records(files, member_id=1)
+def test_reports_v2_requests_and_unreadable_files(files: FakeMemberFiles, paths: list[str], unread: set[str]) -> None:
+    records = read_member_records(files, member_id=1)
 
-    assert ([each.path for each in found.requests], set(found.read_errors)) == (paths, unread)
-    assert found.database == (None if DATABASE in unread else PEEK)
-
-
-def test_what_follows_the_last_request_is_not_read() -> None:
-    """etcd 3.5 makes one at each start, and 60 MB of keys may follow it: too much for a slow line."""
-    files = with_log([ITS_OWN, *[bytes(100_000)] * 20])
-
-    found = read_member_records(files, member_id=1)
-
-    assert [each.index for each in found.requests] == [1]
-    assert files.most_bytes < 500_000
+    assert [entry.path for entry in records.requests] == paths
+    assert set(records.read_errors) == unread
+    assert records.database == (None if DATABASE in unread else PEEK)
 
 
-def test_log_counts_from_the_newest_raft_snapshot_that_can_be_read() -> None:
-    """As etcd takes it: one that is damaged is passed over, and the log behind the one before it counts."""
-    files = with_log([PROBE, KEY, ITS_OWN])
-    name, whole = raft_snapshot(2)
-    newer, other = raft_snapshot(3)
-    files.files |= {name: whole, newer: other[:-1], "db": b"", "0.snap.broken": b""}
+def test_stops_reading_after_the_last_v2_request() -> None:
+    """etcd 3.5 logs a v2 request at every start. Up to 60 MB may follow, which is too much for a slow connection."""
+    files = with_wal_files([INTERNAL_PUT, *[bytes(100_000)] * 20])
 
-    found = read_member_records(files, member_id=1)
+    records = read_member_records(files, member_id=1)
 
-    assert found.raft_snapshot.index == 2
-    assert [each.index for each in found.requests] == [3]
+    assert [entry.index for entry in records.requests] == [1]
+    assert files.largest_read_bytes < 500_000
 
 
-def test_one_file_with_a_request_of_a_user_is_enough() -> None:
-    """A log may have hundreds of megabytes: files without such a request, and those before it, are left alone."""
-    files = with_log([KEY], [KEY], [ITS_OWN], [b""])
+def test_reads_the_wal_from_the_newest_intact_raft_snapshot() -> None:
+    """etcd also skips a damaged snapshot and replays the WAL from the previous snapshot."""
+    files = with_wal_files([PROBE, USER_PUT, INTERNAL_PUT])
+    name, intact = raft_snapshot(2)
+    newer_name, newer_data = raft_snapshot(3)
+    files.files |= {name: intact, newer_name: newer_data[:-1], "db": b"", "0.snap.broken": b""}
+
+    records = read_member_records(files, member_id=1)
+
+    assert records.raft_snapshot.index == 2
+    assert [entry.index for entry in records.requests] == [3]
+
+
+def test_stops_at_the_newest_file_with_a_user_request() -> None:
+    """A WAL can be hundreds of megabytes, so older files and files without v2 requests are skipped."""
+    files = with_wal_files([USER_PUT], [USER_PUT], [INTERNAL_PUT], [b""])
     _, second, third, _ = files.logs
 
-    found = read_member_records(files, member_id=1)
+    records = read_member_records(files, member_id=1)
 
-    assert [each.index for each in found.requests] == [2, 3]
+    assert [entry.index for entry in records.requests] == [2, 3]
     assert files.read_names == [third, second]
 
 
-def test_log_tells_whose_files_they_are_and_is_read_no_further_unless_asked() -> None:
-    found = read_member_records(with_log([KEY]), member_id=None, reads_log=False)
+def test_reads_only_the_member_id_if_wal_inspection_is_disabled() -> None:
+    records = read_member_records(with_wal_files([USER_PUT]), member_id=None, reads_log=False)
 
-    assert (found.member_id, found.requests, set(found.read_errors)) == (7, (), {LOG})
+    assert records.member_id == 7
+    assert records.requests == ()
+    assert set(records.read_errors) == {LOG}
 
 
-def test_files_behind_an_index_begin_with_the_one_that_has_it() -> None:
+def test_wal_files_after_an_index_include_the_file_that_contains_it() -> None:
     names = [f"{sequence:016x}-{first:016x}.wal" for sequence, first in enumerate((0, 100, 200))]
 
     assert wal_files_after([*reversed(names), "0.tmp"], 150) == tuple(names[1:])
@@ -304,9 +319,9 @@ def test_files_behind_an_index_begin_with_the_one_that_has_it() -> None:
 
 
 @pytest.mark.parametrize("name", ["db", "0000000000000000-0000000000000000.wal"])
-def test_request_to_stop_is_no_file_that_cannot_be_read(name: str) -> None:
-    """The report would go on as if that were known of the member."""
-    files = Files({f"{0:016x}-{0:016x}.wal": b""}, faults={name: Cancelled("stopped on request (SIGINT)")})
+def test_cancellation_is_not_recorded_as_a_read_error(name: str) -> None:
+    """Otherwise the check would continue and report the cancellation as a problem of the member."""
+    files = FakeMemberFiles({f"{0:016x}-{0:016x}.wal": b""}, faults={name: Cancelled("stopped on request (SIGINT)")})
 
     with pytest.raises(Cancelled):
         read_member_records(files, member_id=None)

@@ -1,4 +1,4 @@
-"""How the copy of a member is started, without its node's places, and what is read in its log."""
+"""The settings for starting a copy of a member in a sandbox, and the analysis of its log."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from etcd_dr.domain.upgrades.rehearsal import (
     extract_startup_warnings,
 )
 
-STAND = RehearsalSandbox("/tmp/copy", "/tmp/ca.crt", "/tmp/any.crt", "/tmp/any.key", "http://127.0.0.1:7000")
+SANDBOX = RehearsalSandbox("/tmp/copy", "/tmp/ca.crt", "/tmp/any.crt", "/tmp/any.key", "http://127.0.0.1:7000")
 PKI = "/etc/kubernetes/pki/etcd"
-CERTIFICATES = {"cert-file": STAND.cert_file, "key-file": STAND.key_file, "trusted-ca-file": STAND.ca_file}
-OF_THE_STAND = {f"{side}{name}": path for side in ("", "peer-") for name, path in CERTIFICATES.items()}
-KUBEADM = {name: f"{PKI}/{name}" for name in OF_THE_STAND} | {
+CERTIFICATES = {"cert-file": SANDBOX.cert_file, "key-file": SANDBOX.key_file, "trusted-ca-file": SANDBOX.ca_file}
+SANDBOX_TLS = {f"{side}{name}": path for side in ("", "peer-") for name, path in CERTIFICATES.items()}
+KUBEADM = {name: f"{PKI}/{name}" for name in SANDBOX_TLS} | {
     "name": "cp1",
     "data-dir": "/var/lib/etcd",
     "initial-cluster": "cp1=https://10.0.0.1:2380",
@@ -39,168 +39,176 @@ KUBEADM = {name: f"{PKI}/{name}" for name in OF_THE_STAND} | {
     "snapshot-count": "10000",
 }
 ADDED = {"log-outputs": "stderr", "unsafe-no-fsync": "true"}
-LISTENS = {"listen-client-urls": "https://127.0.0.1:2379", "listen-peer-urls": "https://127.0.0.1:2380"}
-HERE = OF_THE_STAND | ADDED | LISTENS | {"data-dir": STAND.data_dir, "listen-metrics-urls": STAND.metrics_url}
+LOOPBACK_URLS = {"listen-client-urls": "https://127.0.0.1:2379", "listen-peer-urls": "https://127.0.0.1:2380"}
+SANDBOX_OVERRIDES = (
+    SANDBOX_TLS | ADDED | LOOPBACK_URLS | {"data-dir": SANDBOX.data_dir, "listen-metrics-urls": SANDBOX.metrics_url}
+)
 
 
-def started(settings: SettingsBySource, **how: Any) -> RehearsalStartSettings:
-    return build_start_settings(settings, STAND, config_path="/tmp/etcd.yaml", **how)
+def sandboxed(settings: SettingsBySource, **options: Any) -> RehearsalStartSettings:
+    return build_start_settings(settings, SANDBOX, config_path="/tmp/etcd.yaml", **options)
 
 
-def test_places_of_the_node_are_replaced_and_all_else_stays() -> None:
-    """An unknown flag, too: whether the release takes it is what is asked."""
-    found = started(SettingsBySource(flags=KUBEADM))
+def test_replaces_only_node_specific_paths_and_addresses() -> None:
+    """Unknown flags are kept, because the rehearsal tests whether the new release accepts them."""
+    result = sandboxed(SettingsBySource(flags=KUBEADM))
 
-    assert parse_flags(found.arguments) == KUBEADM | HERE
-    assert (found.environment, found.config) == ({}, None)
-    assert set(found.replaced) <= set(HERE)
-    assert {"cert-file", "key-file", "listen-peer-urls"} <= set(found.replaced)
+    assert parse_flags(result.arguments) == KUBEADM | SANDBOX_OVERRIDES
+    assert result.environment == {}
+    assert result.config is None
+    assert set(result.replaced) <= set(SANDBOX_OVERRIDES)
+    assert {"cert-file", "key-file", "listen-peer-urls"} <= set(result.replaced)
 
 
 def as_settings(environment: Mapping[str, str]) -> dict[str, str]:
     return {name.removeprefix("ETCD_").lower().replace("_", "-"): value for name, value in environment.items()}
 
 
-def test_variable_is_replaced_as_a_variable() -> None:
-    """etcd refuses a setting that is given both ways: conflicting environment variable."""
-    found = started(SettingsBySource(variables=KUBEADM), force_new_cluster=True)
+def test_overrides_an_environment_variable_without_adding_a_flag() -> None:
+    """etcd rejects a setting that is specified both ways ("conflicting environment variable")."""
+    result = sandboxed(SettingsBySource(variables=KUBEADM), force_new_cluster=True)
 
-    flags = parse_flags(found.arguments)
+    flags = parse_flags(result.arguments)
     assert flags == {"log-outputs": "stderr", "unsafe-no-fsync": "true", "force-new-cluster": "true"}
-    assert as_settings(found.environment) | flags == KUBEADM | HERE | {"force-new-cluster": "true"}
+    assert as_settings(result.environment) | flags == KUBEADM | SANDBOX_OVERRIDES | {"force-new-cluster": "true"}
 
 
-def test_file_is_written_anew_with_its_types_and_sections() -> None:
-    """Beside it etcd heeds no flag and no variable, so that everything has to stand in it."""
-    found = started(SettingsBySource(flags={"config-file": "/etc/etcd.yaml"}, config=KUBEADM), force_new_cluster=True)
+def test_regenerates_the_config_file_with_its_types_and_sections() -> None:
+    """etcd ignores flags and environment variables if it has a config file, so the file must contain everything."""
+    result = sandboxed(
+        SettingsBySource(flags={"config-file": "/etc/etcd.yaml"}, config=KUBEADM), force_new_cluster=True
+    )
 
-    assert (found.arguments, found.environment) == (("--config-file=/tmp/etcd.yaml",), {})
+    assert result.arguments == ("--config-file=/tmp/etcd.yaml",)
+    assert result.environment == {}
     for section in ("client-transport-security", "peer-transport-security"):
-        assert found.config[section] == CERTIFICATES | {"client-cert-auth": True}
-    assert (found.config["data-dir"], found.config["listen-metrics-urls"]) == (STAND.data_dir, STAND.metrics_url)
-    assert found.config["snapshot-count"] == 10000
-    assert found.config["experimental-watch-progress-notify-interval"] == "5s"
-    assert found.config["force-new-cluster"] is True
+        assert result.config[section] == CERTIFICATES | {"client-cert-auth": True}
+    assert result.config["data-dir"] == SANDBOX.data_dir
+    assert result.config["listen-metrics-urls"] == SANDBOX.metrics_url
+    assert result.config["snapshot-count"] == 10000
+    assert result.config["experimental-watch-progress-notify-interval"] == "5s"
+    assert result.config["force-new-cluster"] is True
 
 
-def test_file_has_each_value_in_the_type_that_etcd_wants() -> None:
-    """With another one no release starts, and the rehearsal would blame the coming one."""
+def test_config_file_uses_the_value_types_that_etcd_requires() -> None:
+    """No release starts with a wrong type, and the rehearsal would blame the target release."""
     texts = {"name": "0012", "auto-compaction-retention": "5", "max-snapshots": "\N{SUPERSCRIPT TWO}"}
     others = {"cipher-suites": "A,B", "experimental-corrupt-check-time": "1800000000000"}
 
-    found = started(SettingsBySource(config=texts | others)).config
+    result = sandboxed(SettingsBySource(config=texts | others)).config
 
-    assert [found[name] for name in (*texts, *others)] == [*texts.values(), ["A", "B"], 1800000000000]
-    assert found["log-outputs"] == ["stderr"]
-    assert started(SettingsBySource(config={"name": "true"})).config["name"] == "true"
+    assert [result[name] for name in (*texts, *others)] == [*texts.values(), ["A", "B"], 1800000000000]
+    assert result["log-outputs"] == ["stderr"]
+    assert sandboxed(SettingsBySource(config={"name": "true"})).config["name"] == "true"
 
 
-@pytest.mark.parametrize("place", ["flags", "variables"])
-def test_file_that_was_not_read_is_left_out_and_told(place: str) -> None:
-    """It is not on this machine, and etcd would end because of that."""
-    found = started(SettingsBySource(**{place: {"config-file": "/etc/etcd.yaml"}}))
+@pytest.mark.parametrize("source", ["flags", "variables"])
+def test_omits_and_reports_a_config_file_that_was_not_read(source: str) -> None:
+    """The file does not exist on this machine, so etcd would exit."""
+    result = sandboxed(SettingsBySource(**{source: {"config-file": "/etc/etcd.yaml"}}))
 
-    assert "/etc/etcd.yaml" not in "".join((*found.arguments, *found.environment.values()))
-    assert found.replaced == ("config-file",)
+    assert "/etc/etcd.yaml" not in "".join((*result.arguments, *result.environment.values()))
+    assert result.replaced == ("config-file",)
 
 
 @pytest.mark.parametrize(
-    ("urls", "here"),
+    ("urls", "expected"),
     [
         pytest.param(
             "http://10.0.0.1:2380,http://127.0.0.1:2380",
             "http://127.0.0.1:2380",
-            id="two addresses of a node are one here",
+            id="addresses with the same port are merged",
         ),
         pytest.param(
             "https://[::]:2379, http://a.example:2389",
             "https://127.0.0.1:2379,http://127.0.0.1:2389",
-            id="two ports stay two",
+            id="different ports are kept",
         ),
-        pytest.param("http://10.0.0.1:x", "http://10.0.0.1:x", id="nonsense is etcd's to refuse"),
+        pytest.param("http://10.0.0.1:x", "http://10.0.0.1:x", id="invalid URL is left for etcd to reject"),
     ],
 )
-def test_copy_listens_on_this_machine_alone(urls: str, here: str) -> None:
+def test_copy_listens_only_on_loopback(urls: str, expected: str) -> None:
     assert (
-        parse_flags(started(SettingsBySource(flags={"listen-peer-urls": urls})).arguments)["listen-peer-urls"] == here
+        parse_flags(sandboxed(SettingsBySource(flags={"listen-peer-urls": urls})).arguments)["listen-peer-urls"]
+        == expected
     )
 
 
-def test_what_reaches_out_or_lies_elsewhere_is_left_out_and_told() -> None:
+def test_omits_and_reports_settings_that_do_not_apply_in_the_sandbox() -> None:
     flags = {"wal-dir": "/mnt/wal", "force-new-cluster": "false", "discovery-srv": "a.example", "enable-pprof": "true"}
 
-    found = started(SettingsBySource(flags=flags))
+    result = sandboxed(SettingsBySource(flags=flags))
 
-    assert not flags.keys() & parse_flags(found.arguments).keys()
-    assert sorted(found.replaced) == sorted(flags)
+    assert not flags.keys() & parse_flags(result.arguments).keys()
+    assert sorted(result.replaced) == sorted(flags)
 
 
-def test_keys_of_tokens_stay_on_their_node() -> None:
-    found = started(SettingsBySource(flags={"auth-token": "jwt,pub-key=/k.pub,priv-key=/k,sign-method=RS256"}))
+def test_replaces_jwt_tokens_because_their_keys_stay_on_the_node() -> None:
+    result = sandboxed(SettingsBySource(flags={"auth-token": "jwt,pub-key=/k.pub,priv-key=/k,sign-method=RS256"}))
 
-    assert parse_flags(found.arguments)["auth-token"] == "simple"
+    assert parse_flags(result.arguments)["auth-token"] == "simple"
 
 
 @pytest.mark.parametrize("value", ["", "a:/=0 b"])
-@pytest.mark.parametrize("place", ["flags", "variables"])
-def test_settings_that_decide_about_a_start_are_never_touched(place: str, value: str) -> None:
+@pytest.mark.parametrize("source", ["flags", "variables"])
+def test_preserves_settings_that_a_newer_release_may_reject(source: str, value: str) -> None:
     settings = {name: value for names in REMOVED_SETTINGS.values() for name in names}
 
-    found = started(SettingsBySource(**{place: settings}))
+    result = sandboxed(SettingsBySource(**{source: settings}))
 
-    flags = dict(argument.removeprefix("--").split("=", 1) for argument in found.arguments)
-    assert settings.items() <= (flags if place == "flags" else as_settings(found.environment)).items()
-    assert found.replaced == ()
+    flags = dict(argument.removeprefix("--").split("=", 1) for argument in result.arguments)
+    assert settings.items() <= (flags if source == "flags" else as_settings(result.environment)).items()
+    assert result.replaced == ()
 
 
-STARTS = '{"level":"info","msg":"starting etcd"}'
+STARTUP_LINE = '{"level":"info","msg":"starting etcd"}'
 
 
 @pytest.mark.parametrize(
-    ("log", "status", "said"),
+    ("log", "status", "reason"),
     [
         pytest.param(
-            [STARTS, "flag provided but not defined: -v2", "Usage:", "  etcd"],
+            [STARTUP_LINE, "flag provided but not defined: -v2", "Usage:", "  etcd"],
             2,
             "-v2",
             id="an unknown flag, before the usage",
         ),
         pytest.param(
-            [STARTS, '{"level":"panic","msg":"disallowed v2 WAL"}', "goroutine 1:"],
+            [STARTUP_LINE, '{"level":"panic","msg":"disallowed v2 WAL"}', "goroutine 1:"],
             2,
             "v2 WAL",
             id="a panic, before its stack",
         ),
         pytest.param(
-            ['{"level":"fatal","msg":"first"}', '{"level":"fatal","msg":"last"}'], 1, "last", id="the last word"
+            ['{"level":"fatal","msg":"first"}', '{"level":"fatal","msg":"last"}'], 1, "last", id="last fatal message"
         ),
-        pytest.param([STARTS, ""], 1, "starting etcd", id="no reason"),
+        pytest.param([STARTUP_LINE, ""], 1, "starting etcd", id="no reason"),
         pytest.param([], -9, "signal 9", id="killed"),
-        pytest.param(["panic: " + "x" * 100_000], 2, "xxx", id="a long line is cut"),
+        pytest.param(["panic: " + "x" * 100_000], 2, "xxx", id="long line is truncated"),
     ],
 )
-def test_reason_is_found_in_the_log(log: list[str], status: int, said: str) -> None:
-    assert said in explain_etcd_exit(log, status)
+def test_extracts_the_exit_reason_from_the_log(log: list[str], status: int, reason: str) -> None:
+    assert reason in explain_etcd_exit(log, status)
     assert len(explain_etcd_exit(log, status)) < 500
 
 
-def test_members_that_return_and_ignored_variables_are_warnings() -> None:
-    """etcd starts with both, and nobody reads its log then. Each is named once."""
-    returned = '{"msg":"Detected member only in v3store but missing in v2store","member":"{ID:a9 Name:m9 }"}'
+def test_warns_once_about_reappeared_members_and_ignored_variables() -> None:
+    """etcd starts despite these problems, so users are unlikely to notice them in its log."""
+    reappeared = '{"msg":"Detected member only in v3store but missing in v2store","member":"{ID:a9 Name:m9 }"}'
     ignored = '{"msg":"unrecognized environment variable","environment-variable":"ETCD_ENABLE_V2=true"}'
 
-    found = extract_startup_warnings([returned, returned, ignored], release="3.6.17")
+    result = extract_startup_warnings([reappeared, reappeared, ignored], release="3.6.17")
 
-    assert ["m9 (a9)" in each for each in found] == [True, False]
-    assert found[1].count("ETCD_ENABLE_V2") == 1
-    assert extract_startup_warnings([STARTS], release="3.6.17") == ()
+    assert ["m9 (a9)" in warning for warning in result] == [True, False]
+    assert result[1].count("ETCD_ENABLE_V2") == 1
+    assert extract_startup_warnings([STARTUP_LINE], release="3.6.17") == ()
 
 
 @pytest.mark.parametrize(
     ("results", "passed"), [((True, True), True), ((True, False), False), ((True, None), None), ((), None)]
 )
-def test_rehearsal_passes_only_where_every_step_did(results: tuple[bool | None, ...], passed: bool | None) -> None:
-    """What could not be tried proves nothing."""
+def test_rehearsal_passes_only_if_every_step_passes(results: tuple[bool | None, ...], passed: bool | None) -> None:
+    """A step that could not run makes the result inconclusive."""
     steps = tuple(RehearsalStep("start", result, "") for result in results)
 
     assert (

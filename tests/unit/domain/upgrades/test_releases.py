@@ -1,4 +1,4 @@
-"""Which etcd is meant by what people write behind --to, and which settings it does not take any more."""
+"""Resolution of `--to` to an etcd version, and detection of settings that this version no longer supports."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS, find_removed
 from etcd_dr.errors import UsageError
 
 
-def coming(text: str, platform: str = "") -> UpgradeTarget:
+def parse_target(text: str, platform: str = "") -> UpgradeTarget:
     return parse_upgrade_target(text, platform=get_platform(platform))
 
 
 @pytest.mark.parametrize("platform", ["", "local", "systemd", "static-pod", "talos"])
-def test_release_of_etcd_means_the_same_everywhere(platform: str) -> None:
-    found = [coming(text, platform) for text in ("3.6", " v3.6.17 ", "etcd 3.7.4", "3.5.0-rc.1")]
+def test_etcd_version_is_parsed_identically_on_every_platform(platform: str) -> None:
+    targets = [parse_target(text, platform) for text in ("3.6", " v3.6.17 ", "etcd 3.7.4", "3.5.0-rc.1")]
 
-    assert found == [
+    assert targets == [
         UpgradeTarget((3, 6)),
         UpgradeTarget((3, 6), 17),
         UpgradeTarget((3, 7), 4),
         UpgradeTarget((3, 5), 0),
     ]
-    assert [each.version for each in found[:2]] == [None, EtcdVersion(3, 6, 17)]
-    assert all(coming(format_minor(minor), platform).minor == minor for minor in KNOWN_MINORS)
+    assert [target.version for target in targets[:2]] == [None, EtcdVersion(3, 6, 17)]
+    assert all(parse_target(format_minor(minor), platform).minor == minor for minor in KNOWN_MINORS)
 
 
 @pytest.mark.parametrize(
-    ("text", "platform", "etcd", "brought_by"),
+    ("text", "platform", "etcd", "bundled_with"),
     [
         ("1.34", "static-pod", "3.6.5", "Kubernetes 1.34"),
         ("v1.34.1", "static-pod", "3.6.4", "Kubernetes 1.34.1"),
@@ -64,11 +64,13 @@ def test_release_of_etcd_means_the_same_everywhere(platform: str) -> None:
         ("k3s 1.33", "", "3.6.12", "k3s 1.33"),
     ],
 )
-def test_release_of_a_distribution_brings_its_etcd(text: str, platform: str, etcd: str, brought_by: str) -> None:
-    """That of the newest patch before the one that is named; of the newest of all, where none is."""
-    found = coming(text, platform)
+def test_resolves_a_distribution_release_to_its_bundled_etcd(
+    text: str, platform: str, etcd: str, bundled_with: str
+) -> None:
+    """An unlisted patch release resolves to the closest earlier one. A minor version resolves to its newest patch."""
+    target = parse_target(text, platform)
 
-    assert (str(found), found.bundled_with) == (etcd, brought_by)
+    assert (str(target), target.bundled_with) == (etcd, bundled_with)
 
 
 @pytest.mark.parametrize("platform", ["", "static-pod", "talos"])
@@ -79,107 +81,151 @@ def test_release_of_a_distribution_brings_its_etcd(text: str, platform: str, etc
         *("2.3", "4.0", "3.3", "3.8", "3.60", "etcd-1.34", "1.29", "kubernetes-1.99", "talos-1.99", "1.99"),
     ],
 )
-def test_what_is_not_known_is_refused(text: str, platform: str) -> None:
-    """A guess would be called sound."""
-    with pytest.raises(UsageError) as refused:
-        coming(text, platform)
+def test_rejects_an_invalid_or_unknown_version(text: str, platform: str) -> None:
+    """Guessing could report an unsafe upgrade as safe."""
+    with pytest.raises(UsageError) as raised:
+        parse_target(text, platform)
 
-    assert len(refused.value.subject or "") <= len("--to ") + 60
+    assert len(raised.value.subject or "") <= len("--to ") + 60
 
 
 @pytest.mark.parametrize(
     ("text", "platform"),
     [
-        pytest.param("1.34", "", id="nobody says whose release it is"),
-        pytest.param("1.34", "systemd", id="a unit"),
+        pytest.param("1.34", "", id="unknown platform"),
+        pytest.param("1.34", "systemd", id="systemd does not bundle etcd"),
         pytest.param("1.34", "talos", id="Talos has no 1.34"),
-        pytest.param("kubernetes-1.34", "talos", id="Kubernetes on Talos leaves etcd as it is"),
-        pytest.param("v1.34.3+k0s.0", "static-pod", id="k0s has an etcd of its own"),
-        pytest.param("v1.34.3+k3s1", "talos", id="k3s on Talos leaves etcd as it is"),
+        pytest.param("kubernetes-1.34", "talos", id="Kubernetes does not determine the etcd version on Talos"),
+        pytest.param("v1.34.3+k0s.0", "static-pod", id="k0s bundles a different etcd"),
+        pytest.param("v1.34.3+k3s1", "talos", id="k3s does not determine the etcd version on Talos"),
     ],
 )
-def test_release_that_does_not_tell_its_etcd_asks_for_it(text: str, platform: str) -> None:
-    with pytest.raises(UsageError) as refused:
-        coming(text, platform)
+def test_requires_an_etcd_version_if_the_release_does_not_determine_it(text: str, platform: str) -> None:
+    with pytest.raises(UsageError) as raised:
+        parse_target(text, platform)
 
-    assert "--to 3." in refused.value.next_step
+    assert "--to 3." in raised.value.next_step
 
 
-def test_releases_that_bring_an_etcd_are_named() -> None:
+def test_lists_the_releases_that_bundle_an_etcd_version() -> None:
     assert format_releases_with(EtcdVersion(3, 5, 26), "k3s") == "1.32.12 and later patches, 1.33.8 to 1.33.10"
     assert format_releases_with(EtcdVersion(3, 5, 26), "Talos") == "1.10.9 and later patches"
     assert format_releases_with(EtcdVersion(3, 5, 32), "k3s") == ""
 
 
-def test_upgrade_comes_to_every_minor_between() -> None:
+def test_upgrade_path_includes_every_intermediate_minor_version() -> None:
     assert minors_between((3, 4), (3, 7)) == ((3, 5), (3, 6), (3, 7))
     assert minors_between((3, 6), (3, 6)) == minors_between((3, 6), (3, 5)) == ()
 
 
-def test_newest_patch_is_before_none() -> None:
-    """`--to 3.7` means the newest, which has every repair."""
-    assert [coming(text).is_before(4) for text in ("3.7.3", "3.7.4", "3.7")] == [True, False, False]
+def test_target_without_a_patch_number_means_the_newest_patch() -> None:
+    assert [parse_target(text).is_before(4) for text in ("3.7.3", "3.7.4", "3.7")] == [True, False, False]
 
 
-FLAG, VARIABLE, FILE = "flags", "variables", "config"
-CHECK, CATCH_UP = "experimental-corrupt-check-time=30m", "experimental-snapshot-catch-up-entries=5000"
-GATE = "experimental-initial-corrupt-check=true"
-
-
-def made(place: str, setting: str) -> SettingsBySource:
-    return SettingsBySource(**{place: dict([setting.split("=")])})
+CHECK_TIME = {"experimental-corrupt-check-time": "30m"}
+DEBUG_OFF = {"debug": "false"}
+V2_OFF = {"enable-v2": "false"}
+V2_ON = {"enable-v2": "true"}
+V2_NOT_DEPRECATED = {"v2-deprecation": "not-yet"}
 
 
 @pytest.mark.parametrize(
-    ("place", "setting", "minor", "expected"),
+    ("settings", "target", "replacement"),
     [
-        pytest.param(FLAG, CHECK, 7, [("--corrupt-check-time=30m", True)], id="a renamed flag ends etcd"),
-        pytest.param(VARIABLE, CHECK, 7, [("ETCD_CORRUPT_CHECK_TIME=30m", False)], id="a renamed variable is off"),
-        pytest.param(FILE, CHECK, 7, [("corrupt-check-time: 30m", False)], id="a renamed key is off"),
+        pytest.param(SettingsBySource(flags=CHECK_TIME), (3, 7), "--corrupt-check-time=30m", id="renamed flag"),
         pytest.param(
-            FILE, CATCH_UP, 7, [("snapshot-catchup-entries: 5000", False)], id="a key that is spelt otherwise"
+            SettingsBySource(flags={"experimental-initial-corrupt-check": "true"}),
+            (3, 7),
+            "--feature-gates=InitialCorruptCheck=true",
+            id="flag replaced by a feature gate",
         ),
-        pytest.param(FLAG, GATE, 7, [("--feature-gates=InitialCorruptCheck=true", True)], id="a flag becomes a gate"),
-        pytest.param(FLAG, "debug=true", 5, [("--log-level=debug", True)], id="a switch becomes a level"),
-        pytest.param(FLAG, "debug=false", 5, [("", True)], id="a switch that was off"),
-        pytest.param(VARIABLE, "debug=false", 5, [], id="does no harm as a variable"),
-        pytest.param(FILE, "debug=false", 5, [], id="nor as a key"),
-        pytest.param(FLAG, "enable-v2=false", 6, [("", True)], id="v2 that was off"),
-        pytest.param(VARIABLE, "enable-v2=false", 6, [], id="v2 that was off, as a variable"),
-        pytest.param(FILE, "enable-v2=false", 6, [], id="v2 that was off, as a key"),
-        pytest.param(VARIABLE, "enable-v2=true", 6, [("", False)], id="v2 that was on, as a variable"),
-        pytest.param(FILE, "enable-v2=true", 6, [("", False)], id="v2 that was on, as a key"),
-        pytest.param(FLAG, "v2-deprecation=not-yet", 6, [("", True)], id="a refused value of a flag"),
-        pytest.param(VARIABLE, "v2-deprecation=not-yet", 6, [("", True)], id="a refused value of a variable"),
-        pytest.param(FILE, "v2-deprecation=not-yet", 6, [], id="a file may have that value"),
-        pytest.param(FLAG, "v2-deprecation=write-only", 6, [], id="another value is taken"),
+        pytest.param(SettingsBySource(flags={"debug": "true"}), (3, 5), "--log-level=debug", id="enabled debug flag"),
+        pytest.param(SettingsBySource(flags=DEBUG_OFF), (3, 5), "", id="disabled debug flag"),
+        pytest.param(SettingsBySource(flags=V2_OFF), (3, 6), "", id="disabled v2 flag"),
+        pytest.param(SettingsBySource(flags=V2_NOT_DEPRECATED), (3, 6), "", id="rejected flag value"),
+        pytest.param(SettingsBySource(variables=V2_NOT_DEPRECATED), (3, 6), "", id="rejected variable value"),
     ],
 )
-def test_replacement_and_whether_etcd_ends(place: str, setting: str, minor: int, expected: object) -> None:
-    found = find_removed_settings(made(place, setting), [(3, minor)])
+def test_reports_a_setting_that_prevents_startup(
+    settings: SettingsBySource, target: tuple[int, int], replacement: str
+) -> None:
+    [removed] = find_removed_settings(settings, [target])
 
-    assert [(each.replacement, each.prevents_startup) for each in found] == expected
+    assert removed.prevents_startup
+    assert removed.replacement == replacement
 
 
-def test_setting_is_told_as_it_is_written() -> None:
-    said = [find_removed_settings(made(place, CHECK), [(3, 7)])[0].text for place in (FLAG, VARIABLE, FILE)]
+@pytest.mark.parametrize(
+    ("settings", "target", "replacement"),
+    [
+        pytest.param(
+            SettingsBySource(variables=CHECK_TIME), (3, 7), "ETCD_CORRUPT_CHECK_TIME=30m", id="renamed variable"
+        ),
+        pytest.param(SettingsBySource(config=CHECK_TIME), (3, 7), "corrupt-check-time: 30m", id="renamed config key"),
+        pytest.param(
+            SettingsBySource(config={"experimental-snapshot-catch-up-entries": "5000"}),
+            (3, 7),
+            "snapshot-catchup-entries: 5000",
+            id="config key with a different spelling",
+        ),
+        pytest.param(SettingsBySource(variables=V2_ON), (3, 6), "", id="enabled v2 variable"),
+        pytest.param(SettingsBySource(config=V2_ON), (3, 6), "", id="enabled v2 config key"),
+    ],
+)
+def test_reports_a_setting_that_the_target_ignores(
+    settings: SettingsBySource, target: tuple[int, int], replacement: str
+) -> None:
+    [removed] = find_removed_settings(settings, [target])
 
-    assert said == [f"--{CHECK}", "ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME=30m", "experimental-corrupt-check-time: 30m"]
+    assert not removed.prevents_startup
+    assert removed.replacement == replacement
+
+
+@pytest.mark.parametrize(
+    ("settings", "target"),
+    [
+        pytest.param(SettingsBySource(variables=DEBUG_OFF), (3, 5), id="disabled debug variable"),
+        pytest.param(SettingsBySource(config=DEBUG_OFF), (3, 5), id="disabled debug config key"),
+        pytest.param(SettingsBySource(variables=V2_OFF), (3, 6), id="disabled v2 variable"),
+        pytest.param(SettingsBySource(config=V2_OFF), (3, 6), id="disabled v2 config key"),
+        pytest.param(SettingsBySource(config=V2_NOT_DEPRECATED), (3, 6), id="value accepted only in a config file"),
+        pytest.param(SettingsBySource(flags={"v2-deprecation": "write-only"}), (3, 6), id="accepted flag value"),
+    ],
+)
+def test_does_not_report_a_harmless_setting(settings: SettingsBySource, target: tuple[int, int]) -> None:
+    assert not find_removed_settings(settings, [target])
+
+
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        (SettingsBySource(flags=CHECK_TIME), "--experimental-corrupt-check-time=30m"),
+        (SettingsBySource(variables=CHECK_TIME), "ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME=30m"),
+        (SettingsBySource(config=CHECK_TIME), "experimental-corrupt-check-time: 30m"),
+    ],
+)
+def test_reports_a_setting_in_the_syntax_of_its_source(settings: SettingsBySource, text: str) -> None:
+    assert find_removed_settings(settings, [(3, 7)])[0].text == text
 
 
 @pytest.mark.parametrize("value", ["", "false", "x y"])
 @pytest.mark.parametrize("minor", REMOVED_SETTINGS, ids=format_minor)
-def test_flag_ends_exactly_the_minor_that_lacks_it(minor: tuple[int, int], value: str) -> None:
+def test_reports_exactly_the_flags_that_a_minor_version_removed(minor: tuple[int, int], value: str) -> None:
     flags = {"name": "m1"} | {name: value for names in REMOVED_SETTINGS.values() for name in names}
 
-    found = find_removed_settings(SettingsBySource(flags=flags), [minor])
+    removed = find_removed_settings(SettingsBySource(flags=flags), [minor])
 
-    assert {each.name: each.prevents_startup for each in found} == dict.fromkeys(REMOVED_SETTINGS[minor], True)
+    assert {setting.name: setting.prevents_startup for setting in removed} == dict.fromkeys(
+        REMOVED_SETTINGS[minor], True
+    )
 
 
-@pytest.mark.parametrize("place", [FLAG, VARIABLE, FILE])
-def test_first_api_is_served_where_it_was_switched_on(place: str) -> None:
-    serves = [serves_v2(made(place, f"enable-v2={value}")) for value in ("true", "TRUE", "false", "0")]
+@pytest.mark.parametrize(("value", "is_enabled"), [("true", True), ("TRUE", True), ("false", False), ("0", False)])
+def test_v2_api_can_be_enabled_from_any_source(value: str, is_enabled: bool) -> None:
+    assert serves_v2(SettingsBySource(flags={"enable-v2": value})) is is_enabled
+    assert serves_v2(SettingsBySource(variables={"enable-v2": value})) is is_enabled
+    assert serves_v2(SettingsBySource(config={"enable-v2": value})) is is_enabled
 
-    assert serves == [True, True, False, False]
+
+def test_v2_api_is_disabled_by_default() -> None:
     assert not serves_v2(SettingsBySource())

@@ -1,7 +1,4 @@
-"""Every rule on a planned upgrade, and the outlook on the next minor version that is made of them.
-
-A row of FIRES is the least that makes a rule fire, one of SILENT the nearest miss, one of OUTLOOKS what is known.
-"""
+"""The rules that check a planned upgrade, and the outlook for the next minor version that is based on them."""
 
 from __future__ import annotations
 
@@ -32,132 +29,257 @@ from etcd_dr.domain.upgrades.report import OutlookVerdict, UpgradeReport, survey
 from fakes.catalog import snapshot
 from fakes.clock import MORNING
 from fakes.observations import CLUSTER_ID, all_bent, all_list, healthy, member_id, row, silent
-from rows import rows
 
-W, C, N = Severity.WARNING, Severity.CRITICAL, Severity.INFO
+HOUR = timedelta(hours=1)
 NAMES = ("m1", "m2", "m3")
-IDS = frozenset(map(member_id, NAMES))
-LISTED, VOTERS = tuple(map(row, NAMES)), RaftMembers(IDS)
-OWN = V2Request(7, "PUT", "/0/version", is_internal=True)
-PROBE = V2Request(8, "QGET", "/", is_internal=False)
+MEMBER_IDS = frozenset(map(member_id, NAMES))
+MEMBERS = tuple(map(row, NAMES))
+MEMBERS_WITH_M9 = (*MEMBERS, row("m9"))
+MEMBERS_WITH_LEARNER = (row("m1"), row("m2"), row("m3", is_learner=True))
+VOTERS = RaftMembers(MEMBER_IDS)
+INTERNAL_REQUEST = V2Request(7, "PUT", "/0/version", is_internal=True)
+HEALTH_PROBE = V2Request(8, "QGET", "/", is_internal=False)
 
 
-def kept(*, hours: float = 1) -> RollbackSnapshot:
-    return RollbackSnapshot("s", MORNING - timedelta(hours=hours), EtcdVersion(3, 5, 36), 900, IDS)
+def rollback_snapshot(*, age: timedelta = HOUR) -> RollbackSnapshot:
+    return RollbackSnapshot("s", MORNING - age, EtcdVersion(3, 5, 36), 900, MEMBER_IDS)
 
 
 def records(
-    *, listed: Sequence[Member] = LISTED, raft: RaftMembers | None = VOTERS, then: frozenset[int] = IDS, **more: Any
+    *,
+    database_members: Sequence[Member] = MEMBERS,
+    raft: RaftMembers | None = VOTERS,
+    v2_member_ids: frozenset[int] = MEMBER_IDS,
+    v2_paths: tuple[str, ...] = (),
+    v2_requests: tuple[V2Request, ...] = (),
+    storage: str | None = None,
+    downgrade_to: str | None = None,
 ) -> MemberRecords:
-    """Return what lies in the directory of m1. Its raft snapshot lists the members `then`, and has v2 `content`."""
-    snapshot, requests = RaftSnapshot(1, 1, VOTERS, then, more.pop("content", ())), more.pop("requests", ())
-    database = DatabasePeek(1000, 2000, 5, members=tuple(listed), raft=raft, versions=StoredVersions(**more))
-    return MemberRecords(member_id("m1"), database, snapshot, requests)
+    """Return the records in the data directory of m1."""
+    raft_snapshot = RaftSnapshot(1, 1, VOTERS, v2_member_ids, v2_paths)
+    versions = StoredVersions(storage=storage, downgrade_to=downgrade_to)
+    database = DatabasePeek(1000, 2000, 5, members=tuple(database_members), raft=raft, versions=versions)
+    return MemberRecords(member_id("m1"), database, raft_snapshot, v2_requests)
 
 
-def survey(step: str = "3.5.36 3.6", m1: MemberRecords | None = None, *, m2: str = "", **more: Any) -> UpgradeFacts:
-    """Return a sound cluster of three before a step between releases. `m1` are its files, `m2` is its release."""
-    running, to = step.split()
-    observed = more.pop("seen", None) or all_bent(healthy(), status={"version": running})
-    version, commands = EtcdVersion.parse(running), get_platform(more.pop("platform", "systemd"))
-    settings = SettingsBySource(flags=more.pop("flags", {}), variables=more.pop("variables", {}))
+def upgrade(
+    running: str = "3.5.36",
+    *,
+    to: str = "3.6",
+    m1: MemberRecords | None = None,
+    m2_version: str = "",
+    observation: Observation | None = None,
+    platform: str = "systemd",
+    flags: dict[str, str] | None = None,
+    variables: dict[str, str] | None = None,
+    **overrides: Any,
+) -> UpgradeFacts:
+    """Describe the upgrade of a healthy three-member cluster.
+
+    `flags` and `variables` are the settings of m1. `overrides` are fields of `UpgradeFacts`.
+    """
+    version = EtcdVersion.parse(running)
+    settings = SettingsBySource(flags=flags or {}, variables=variables or {})
     members = [
         MemberUpgradeFacts("m1", member_id("m1"), version, records=m1 or records(), settings=settings),
-        MemberUpgradeFacts("m2", member_id("m2"), EtcdVersion.parse(m2 or running)),
+        MemberUpgradeFacts("m2", member_id("m2"), EtcdVersion.parse(m2_version or running)),
         MemberUpgradeFacts("m3", member_id("m3"), version),
     ]
-    known: dict[str, Any] = {"rollback_snapshot": kept(), "has_store": True, "cluster": ClusterCheck(observed), **more}
-    return UpgradeFacts(
-        parse_upgrade_target(to, platform=commands), version, members, commands, requested_version=to, **known
+    facts = UpgradeFacts(
+        parse_upgrade_target(to, platform=get_platform(platform)),
+        version,
+        members,
+        get_platform(platform),
+        requested_version=to,
+        rollback_snapshot=rollback_snapshot(),
+        has_store=True,
+        cluster=ClusterCheck(observation or all_bent(healthy(), status={"version": running})),
     )
+    return replace(facts, **overrides)
 
 
-def found(seen: UpgradeFacts, code: str) -> list[Finding]:
-    return [finding for finding in evaluate(seen) if finding.code == code]
+def findings_for(facts: UpgradeFacts, code: str) -> list[Finding]:
+    return [finding for finding in evaluate(facts) if finding.code == code]
 
 
-TO_37, SKIPS, PATCH = "3.6.17 3.7", "3.5.36 3.7", "3.5.36 3.5.40"
-ZOMBIE, LEARNER = (*LISTED, row("m9")), (*LISTED[:2], row("m3", is_learner=True))
-REMOVED, ADDED = records(listed=ZOMBIE), records(listed=ZOMBIE, raft=None)
-RETURNED = records(listed=ZOMBIE, raft=None, then=IDS | {member_id("m9")})
-LEARNS = records(listed=LEARNER, raft=RaftMembers(IDS - {member_id("m3")}, frozenset({member_id("m3")})))
-FOUR = all_list(healthy(), *ZOMBIE)
-FOUR_ON_36 = all_bent(FOUR, status={"version": "3.6.17"})
-ALARMED = all_bent(healthy(), alarms=ProbeResult((Alarm(member_id("m1"), "NOSPACE"),)))
-V2_KEYS, PROBED, OF_37 = records(content=("/skydns",)), records(requests=(PROBE,)), records(storage="3.7.0")
-NO_V2, RENAMED = {"enable-v2": "false"}, {"experimental-corrupt-check-time": "30m"}
+REMOVED_M9_IN_DATABASE = records(database_members=MEMBERS_WITH_M9)
+LISTS_M9 = all_list(healthy(), *MEMBERS_WITH_M9)
+LISTS_M9_ON_3_6 = all_bent(LISTS_M9, status={"version": "3.6.17"})
+V2_OFF = {"enable-v2": "false"}
+RENAMED_IN_3_7 = {"experimental-corrupt-check-time": "30m"}
 
-FIRES: dict[str, dict[str, tuple[Severity, UpgradeFacts, dict[str, Any]]]] = {
-    "etcd.downgrade_open": {
-        "to an older release": (C, survey(m1=records(downgrade_to="3.4.0")), {"databases": "m1"}),
-        "that has arrived, and ends by itself": (W, survey(m1=records(downgrade_to="3.5.0")), {}),
-    },
-    "upgrade.steps": {"a minor is skipped": (C, survey(SKIPS), {"running": "3.5.36"})},
-    "upgrade.under_way": {"one member is ahead": (W, survey(m2="3.6.17"), {"m2": "3.6.17"})},
-    "upgrade.cluster_unwell": {
-        "one is down": (C, survey(seen=silent(healthy(), "m3")), {"voters": 3}),
-        "an alarm": (C, survey(seen=ALARMED), {}),
-        "none may be away": (W, survey(seen=healthy(2)), {"tolerance": 0}),
-        "a listed member is missed": (C, survey(TO_37, seen=FOUR_ON_36), {}),
-    },
-    "members.removed_in_database": {
-        "before 3.6": (C, survey(m1=REMOVED), {"databases": "m1"}),
-        "before a patch": (W, survey(PATCH, REMOVED), {}),
-        "that 3.5 lists as well, after a time on 3.6": (C, survey(m1=RETURNED, seen=FOUR), {}),
-    },
-    "members.learner_in_database": {"that votes": (C, survey(m1=records(listed=LEARNER)), {})},
-    "upgrade.patch": {
-        "without the repairs": (W, survey("3.5.25 3.6"), {"least": "3.5.32"}),
-        "the first of its minor": (W, survey("3.5.0 3.6"), {}),
-        "with the repairs, and older than the guide asks for": (N, survey("3.5.26 3.6"), {}),
-        "before 3.7": (W, survey("3.6.10 3.7"), {}),
-        "to one that loses data": (C, survey("3.4.27 3.5.2"), {}),
-        "to one that may end": (W, survey("3.5.36 3.6.4"), {"coming": "etcd 3.6.4"}),
-        "to one that needs memory": (N, survey("3.5.36 3.6.8"), {}),
-    },
-    "etcd.v2_content": {"before 3.6": (C, survey(m1=V2_KEYS), {"paths": "/skydns"})},
-    "upgrade.v2_requests": {
-        "a health probe": (C, survey(m1=PROBED), {"m1": "QGET / at index 8"}),
-        "what 3.5 made itself, before 3.7.4": (C, survey("3.6.17 3.7.3", records(requests=(OWN,))), {}),
-    },
-    "upgrade.storage_version": {
-        "newer than the coming release": (C, survey(m1=OF_37), {"storage": "3.7", "running": "3.5"}),
-        "of the coming release": (W, survey(SKIPS, OF_37), {}),
-    },
-    "upgrade.setting_gone": {
-        "a flag": (C, survey(flags=NO_V2), {"members": "m1", "written_as": "flag"}),
-        "a variable": (W, survey(TO_37, variables=RENAMED), {"written_as": "variable"}),
-    },
-    "upgrade.no_way_back": {
-        "none": (W, survey(rollback_snapshot=None), {}),
-        "a stale one": (W, survey(rollback_snapshot=kept(hours=25)), {}),
-    },
-}
-SILENT = {
-    "only the release two ahead starts on the database": (survey(SKIPS, OF_37), "upgrade.steps"),
-    "another patch is no upgrade under way": (survey(m2="3.5.30"), "upgrade.under_way"),
-    "no alarm": (survey(seen=all_bent(healthy(), alarms=ProbeResult(()))), "upgrade.cluster_unwell"),
-    "who is known to be removed is not missed": (survey(TO_37, REMOVED, seen=FOUR_ON_36), "upgrade.cluster_unwell"),
-    "a member that was just added": (survey(m1=ADDED, seen=FOUR), "members.removed_in_database"),
-    "a learner that is one": (survey(m1=LEARNS, seen=all_list(healthy(), *LEARNER)), "members.learner_in_database"),
-    "only the minor is known": (survey("3.5.0 3.6", is_patch_known=False), "upgrade.patch"),
-    "3.5 takes keys of v2": (survey("3.4.27 3.5", V2_KEYS), "etcd.v2_content"),
-    "3.6 takes what 3.5 made itself": (survey(m1=records(requests=(OWN,))), "upgrade.v2_requests"),
-    "so does 3.7.4": (survey("3.6.17 3.7.4", records(requests=(OWN,))), "upgrade.v2_requests"),
-    "a database of the running release": (survey(m1=records(storage="3.5.0")), "upgrade.storage_version"),
-    "a variable that was off": (survey(variables=NO_V2), "upgrade.setting_gone"),
-    "a setting that 3.6 still knows": (survey(variables=RENAMED), "upgrade.setting_gone"),
-    "no store to keep a snapshot in": (survey(rollback_snapshot=None, has_store=False), "upgrade.no_way_back"),
-    "a fresh snapshot": (survey(rollback_snapshot=kept(hours=23)), "upgrade.no_way_back"),
-    "a patch needs no snapshot": (survey(PATCH, rollback_snapshot=None), "upgrade.no_way_back"),
-}
+FINDING_CASES = [
+    pytest.param(
+        upgrade(m1=records(downgrade_to="3.4.0")),
+        "etcd.downgrade_open",
+        Severity.CRITICAL,
+        {"databases": "m1"},
+        id="open downgrade to an older version",
+    ),
+    pytest.param(
+        upgrade(m1=records(downgrade_to="3.5.0")),
+        "etcd.downgrade_open",
+        Severity.WARNING,
+        {},
+        id="downgrade that reached its target and will close automatically",
+    ),
+    pytest.param(
+        upgrade(to="3.7"), "upgrade.steps", Severity.CRITICAL, {"running": "3.5.36"}, id="skipped minor version"
+    ),
+    pytest.param(
+        upgrade(m2_version="3.6.17"),
+        "upgrade.under_way",
+        Severity.WARNING,
+        {"m2": "3.6.17"},
+        id="one member already upgraded",
+    ),
+    pytest.param(
+        upgrade(observation=silent(healthy(), "m3")),
+        "upgrade.cluster_unwell",
+        Severity.CRITICAL,
+        {"voters": 3},
+        id="unreachable member",
+    ),
+    pytest.param(
+        upgrade(observation=all_bent(healthy(), alarms=ProbeResult((Alarm(member_id("m1"), "NOSPACE"),)))),
+        "upgrade.cluster_unwell",
+        Severity.CRITICAL,
+        {},
+        id="active alarm",
+    ),
+    pytest.param(
+        upgrade(observation=healthy(2)),
+        "upgrade.cluster_unwell",
+        Severity.WARNING,
+        {"tolerance": 0},
+        id="no fault tolerance",
+    ),
+    pytest.param(
+        upgrade("3.6.17", to="3.7", observation=LISTS_M9_ON_3_6),
+        "upgrade.cluster_unwell",
+        Severity.CRITICAL,
+        {},
+        id="listed member is missing",
+    ),
+    pytest.param(
+        upgrade(m1=REMOVED_M9_IN_DATABASE),
+        "members.removed_in_database",
+        Severity.CRITICAL,
+        {"databases": "m1"},
+        id="removed member before an upgrade to 3.6",
+    ),
+    pytest.param(
+        upgrade(to="3.5.40", m1=REMOVED_M9_IN_DATABASE),
+        "members.removed_in_database",
+        Severity.WARNING,
+        {},
+        id="removed member before a patch upgrade",
+    ),
+    pytest.param(
+        upgrade(
+            m1=records(database_members=MEMBERS_WITH_M9, raft=None, v2_member_ids=MEMBER_IDS | {member_id("m9")}),
+            observation=LISTS_M9,
+        ),
+        "members.removed_in_database",
+        Severity.CRITICAL,
+        {},
+        id="removed member that 3.5 lists after a rollback from 3.6",
+    ),
+    pytest.param(
+        upgrade(m1=records(database_members=MEMBERS_WITH_LEARNER)),
+        "members.learner_in_database",
+        Severity.CRITICAL,
+        {},
+        id="voter recorded as a learner",
+    ),
+    pytest.param(
+        upgrade("3.5.25"),
+        "upgrade.patch",
+        Severity.WARNING,
+        {"least": "3.5.32"},
+        id="running patch lacks upgrade fixes",
+    ),
+    pytest.param(upgrade("3.5.0"), "upgrade.patch", Severity.WARNING, {}, id="running patch is zero"),
+    pytest.param(
+        upgrade("3.5.26"),
+        "upgrade.patch",
+        Severity.INFO,
+        {},
+        id="running patch has the fixes but is older than the upgrade guide requires",
+    ),
+    pytest.param(upgrade("3.6.10", to="3.7"), "upgrade.patch", Severity.WARNING, {}, id="patch too old for 3.7"),
+    pytest.param(upgrade("3.4.27", to="3.5.2"), "upgrade.patch", Severity.CRITICAL, {}, id="target can lose data"),
+    pytest.param(
+        upgrade(to="3.6.4"), "upgrade.patch", Severity.WARNING, {"coming": "etcd 3.6.4"}, id="target can crash"
+    ),
+    pytest.param(upgrade(to="3.6.8"), "upgrade.patch", Severity.INFO, {}, id="target uses more memory"),
+    pytest.param(
+        upgrade(m1=records(v2_paths=("/skydns",))),
+        "etcd.v2_content",
+        Severity.CRITICAL,
+        {"paths": "/skydns"},
+        id="v2 keys before an upgrade to 3.6",
+    ),
+    pytest.param(
+        upgrade(m1=records(v2_requests=(HEALTH_PROBE,))),
+        "upgrade.v2_requests",
+        Severity.CRITICAL,
+        {"m1": "QGET / at index 8"},
+        id="v2 health probe in the WAL",
+    ),
+    pytest.param(
+        upgrade("3.6.17", to="3.7.3", m1=records(v2_requests=(INTERNAL_REQUEST,))),
+        "upgrade.v2_requests",
+        Severity.CRITICAL,
+        {},
+        id="3.7.3 rejects internal v2 requests",
+    ),
+    pytest.param(
+        upgrade(m1=records(storage="3.7.0")),
+        "upgrade.storage_version",
+        Severity.CRITICAL,
+        {"storage": "3.7", "running": "3.5"},
+        id="storage version is newer than the target",
+    ),
+    pytest.param(
+        upgrade(to="3.7", m1=records(storage="3.7.0")),
+        "upgrade.storage_version",
+        Severity.WARNING,
+        {},
+        id="storage version equals the target",
+    ),
+    pytest.param(
+        upgrade(flags=V2_OFF),
+        "upgrade.setting_gone",
+        Severity.CRITICAL,
+        {"members": "m1", "written_as": "flag"},
+        id="removed flag",
+    ),
+    pytest.param(
+        upgrade("3.6.17", to="3.7", variables=RENAMED_IN_3_7),
+        "upgrade.setting_gone",
+        Severity.WARNING,
+        {"written_as": "variable"},
+        id="renamed variable",
+    ),
+    pytest.param(
+        upgrade(rollback_snapshot=None), "upgrade.no_way_back", Severity.WARNING, {}, id="no rollback snapshot"
+    ),
+    pytest.param(
+        upgrade(rollback_snapshot=rollback_snapshot(age=25 * HOUR)),
+        "upgrade.no_way_back",
+        Severity.WARNING,
+        {},
+        id="stale rollback snapshot",
+    ),
+]
 
 
-@pytest.mark.parametrize(("code", "name"), [(code, name) for code, cases in FIRES.items() for name in cases])
-def test_rule_fires_with_its_severity_and_evidence_and_tells_what_to_do(code: str, name: str) -> None:
-    severity, seen, evidence = FIRES[code][name]
-
-    findings = found(seen, code)
+@pytest.mark.parametrize(("facts", "code", "severity", "evidence"), FINDING_CASES)
+def test_reports_a_finding_with_evidence_and_a_hint(
+    facts: UpgradeFacts, code: str, severity: Severity, evidence: dict[str, object]
+) -> None:
+    findings = findings_for(facts, code)
 
     assert findings[0].severity is severity
     assert evidence.items() <= findings[0].evidence.items()
@@ -168,36 +290,100 @@ def test_rule_fires_with_its_severity_and_evidence_and_tells_what_to_do(code: st
         assert len(finding.next_step) > 20
 
 
-@rows("seen, code", SILENT)
-def test_rule_stays_silent_next_to_its_limit(seen: UpgradeFacts, code: str) -> None:
-    assert found(seen, code) == []
+@pytest.mark.parametrize(
+    ("facts", "code"),
+    [
+        pytest.param(
+            upgrade(to="3.7", m1=records(storage="3.7.0")),
+            "upgrade.steps",
+            id="the storage version requires skipping a minor version",
+        ),
+        pytest.param(upgrade(m2_version="3.5.30"), "upgrade.under_way", id="members differ only in the patch version"),
+        pytest.param(
+            upgrade(observation=all_bent(healthy(), alarms=ProbeResult(()))), "upgrade.cluster_unwell", id="no alarm"
+        ),
+        pytest.param(
+            upgrade("3.6.17", to="3.7", m1=REMOVED_M9_IN_DATABASE, observation=LISTS_M9_ON_3_6),
+            "upgrade.cluster_unwell",
+            id="the missing member is known to be removed",
+        ),
+        pytest.param(
+            upgrade(m1=records(database_members=MEMBERS_WITH_M9, raft=None), observation=LISTS_M9),
+            "members.removed_in_database",
+            id="recently added member",
+        ),
+        pytest.param(
+            upgrade(
+                m1=records(
+                    database_members=MEMBERS_WITH_LEARNER,
+                    raft=RaftMembers(MEMBER_IDS - {member_id("m3")}, frozenset({member_id("m3")})),
+                ),
+                observation=all_list(healthy(), *MEMBERS_WITH_LEARNER),
+            ),
+            "members.learner_in_database",
+            id="actual learner",
+        ),
+        pytest.param(upgrade("3.5.0", is_patch_known=False), "upgrade.patch", id="unknown patch version"),
+        pytest.param(
+            upgrade("3.4.27", to="3.5", m1=records(v2_paths=("/skydns",))), "etcd.v2_content", id="3.5 accepts v2 keys"
+        ),
+        pytest.param(
+            upgrade(m1=records(v2_requests=(INTERNAL_REQUEST,))),
+            "upgrade.v2_requests",
+            id="3.6 accepts internal v2 requests",
+        ),
+        pytest.param(
+            upgrade("3.6.17", to="3.7.4", m1=records(v2_requests=(INTERNAL_REQUEST,))),
+            "upgrade.v2_requests",
+            id="3.7.4 accepts internal v2 requests",
+        ),
+        pytest.param(upgrade(m1=records(storage="3.5.0")), "upgrade.storage_version", id="current storage version"),
+        pytest.param(upgrade(variables=V2_OFF), "upgrade.setting_gone", id="removed variable was disabled"),
+        pytest.param(upgrade(variables=RENAMED_IN_3_7), "upgrade.setting_gone", id="3.6 still supports the setting"),
+        pytest.param(upgrade(rollback_snapshot=None, has_store=False), "upgrade.no_way_back", id="no store configured"),
+        pytest.param(
+            upgrade(rollback_snapshot=rollback_snapshot(age=23 * HOUR)),
+            "upgrade.no_way_back",
+            id="recent rollback snapshot",
+        ),
+        pytest.param(upgrade(to="3.5.40", rollback_snapshot=None), "upgrade.no_way_back", id="patch upgrade"),
+    ],
+)
+def test_reports_no_finding_for_a_similar_but_harmless_state(facts: UpgradeFacts, code: str) -> None:
+    assert findings_for(facts, code) == []
 
 
-def test_every_rule_has_a_row_and_its_place_in_the_order() -> None:
-    """One that is defined and not listed would never be asked."""
-    rules = {name: each for name, each in (vars(member_files) | vars(upgrades)).items() if isinstance(each, Rule)}
+def test_every_rule_is_registered_and_has_a_test_case() -> None:
+    """A rule that is missing from ORDERED_RULES would never run."""
+    rules = {name: value for name, value in (vars(member_files) | vars(upgrades)).items() if isinstance(value, Rule)}
     defined = [name for name, rule in rules.items() if rule.subject is UpgradeFacts]
+    tested_codes = {case.values[1] for case in FINDING_CASES}
 
     assert sorted(rule.function.__name__ for rule in upgrades.ORDERED_RULES) == sorted(defined)
-    assert set(FIRES) == set(finding_codes(UpgradeFacts))
+    assert tested_codes == set(finding_codes(UpgradeFacts))
 
 
-@pytest.mark.parametrize("step", ["3.4.27 3.5", "3.5.36 3.6", TO_37, "3.5.30 3.5", PATCH])
-def test_nothing_stands_against_a_sound_upgrade(step: str) -> None:
-    assert evaluate(survey(step)) == ()
+@pytest.mark.parametrize(
+    ("running", "target"),
+    [("3.4.27", "3.5"), ("3.5.36", "3.6"), ("3.6.17", "3.7"), ("3.5.30", "3.5"), ("3.5.36", "3.5.40")],
+)
+def test_safe_upgrade_has_no_findings(running: str, target: str) -> None:
+    assert evaluate(upgrade(running, to=target)) == ()
 
 
-@pytest.mark.parametrize("step", ["3.5.32 3.6", "3.6.11 3.7", "3.4.27 3.5.3", "3.5.36 3.6.9"])
-def test_first_good_patch_is_not_doubted(step: str) -> None:
-    assert found(survey(step), "upgrade.patch") == []
+@pytest.mark.parametrize(
+    ("running", "target"), [("3.5.32", "3.6"), ("3.6.11", "3.7"), ("3.4.27", "3.5.3"), ("3.5.36", "3.6.9")]
+)
+def test_accepts_the_oldest_safe_patch_version(running: str, target: str) -> None:
+    assert findings_for(upgrade(running, to=target), "upgrade.patch") == []
 
 
-def test_findings_come_in_the_order_of_their_cure() -> None:
-    """No member may be restarted while a downgrade is open; the snapshot is taken when all else is done."""
-    damaged = records(listed=ZOMBIE, requests=(PROBE,), downgrade_to="3.4.0")
-    seen = survey("3.5.16 3.6", damaged, flags={"proxy": "off"}, rollback_snapshot=None)
+def test_findings_are_listed_in_the_order_in_which_to_fix_them() -> None:
+    """No member may be restarted while a downgrade is open, and the rollback snapshot is taken last."""
+    m1 = records(database_members=MEMBERS_WITH_M9, v2_requests=(HEALTH_PROBE,), downgrade_to="3.4.0")
+    facts = upgrade("3.5.16", m1=m1, flags={"proxy": "off"}, rollback_snapshot=None)
 
-    assert [finding.code for finding in evaluate(seen)] == [
+    assert [finding.code for finding in evaluate(facts)] == [
         "etcd.downgrade_open",
         "members.removed_in_database",
         "upgrade.patch",
@@ -207,161 +393,207 @@ def test_findings_come_in_the_order_of_their_cure() -> None:
     ]
 
 
-GATES = {"experimental-initial-corrupt-check": "true", "experimental-enable-lease-checkpoint": "true"}
-GONE, KUBEADM = "upgrade.setting_gone", {"platform": "static-pod"}
+def test_hint_explains_how_to_combine_feature_gates() -> None:
+    """All feature gates share one variable, so a second assignment would override the first."""
+    variables = {"experimental-initial-corrupt-check": "true", "experimental-enable-lease-checkpoint": "true"}
+
+    first, second = findings_for(upgrade("3.6.17", to="3.7", variables=variables), "upgrade.setting_gone")
+
+    assert "commas" in first.next_step
+    assert "commas" in second.next_step
 
 
-@pytest.mark.parametrize(
-    ("seen", "code", "words", "are_said"),
-    [
-        pytest.param(
-            survey(TO_37, variables=GATES),
-            GONE,
-            "commas",
-            [1, 1],
-            id="gates are one setting: of two lines the last counts",
-        ),
-        pytest.param(
-            survey(flags={"proxy": "off"}),
-            GONE,
-            "remove the setting before the upgrade",
-            [1],
-            id="what has no successor goes first",
-        ),
-        pytest.param(
-            survey("3.5.36 3.6.4", **KUBEADM),
-            "upgrade.patch",
-            "imageTag",
-            [1, 1],
-            id="kubeadm is told the coming image",
-        ),
-        pytest.param(
-            survey("3.5.24 3.6", **KUBEADM),
-            "upgrade.patch",
-            "imageTag",
-            [0],
-            id="and none that would stay with the next minor",
-        ),
-    ],
-)
-def test_advice_of_each_finding(seen: UpgradeFacts, code: str, words: str, are_said: list[bool]) -> None:
-    assert [words in finding.next_step for finding in found(seen, code)] == are_said
+def test_hint_suggests_removing_a_setting_that_has_no_replacement() -> None:
+    [finding] = findings_for(upgrade(flags={"proxy": "off"}), "upgrade.setting_gone")
+
+    assert "remove the setting before the upgrade" in finding.next_step
 
 
-def test_probes_are_stopped_before_the_log_is_cut() -> None:
-    """With --enable-v2 each one leaves another request."""
-    [finding] = found(survey(m1=PROBED, flags={"enable-v2": "true"}), "upgrade.v2_requests")
+def test_kubeadm_hint_sets_the_image_tag_for_the_target_version() -> None:
+    first, second = findings_for(upgrade(to="3.6.4", platform="static-pod"), "upgrade.patch")
+
+    assert "imageTag" in first.next_step
+    assert "imageTag" in second.next_step
+
+
+def test_kubeadm_hint_does_not_set_the_image_tag_for_an_intermediate_patch() -> None:
+    """The tag would still apply during the upgrade to the next minor version."""
+    [finding] = findings_for(upgrade("3.5.24", platform="static-pod"), "upgrade.patch")
+
+    assert "imageTag" not in finding.next_step
+
+
+def test_hint_disables_the_v2_api_before_clearing_v2_requests() -> None:
+    """With --enable-v2, every health probe adds another v2 request to the WAL."""
+    facts = upgrade(m1=records(v2_requests=(HEALTH_PROBE,)), flags={"enable-v2": "true"})
+
+    [finding] = findings_for(facts, "upgrade.v2_requests")
 
     assert finding.next_step.startswith("Remove --enable-v2 first")
 
 
-def test_release_of_k3s_is_the_way_to_another_etcd() -> None:
-    """Its etcd is no program of its own that could be put in place of another one."""
-    seen = survey("3.5.25 v1.34.3+k3s1", REMOVED, platform="")
+def test_k3s_hint_suggests_a_k3s_release_instead_of_an_etcd_binary() -> None:
+    """k3s embeds etcd, so etcd cannot be replaced separately."""
+    facts = upgrade("3.5.25", to="v1.34.3+k3s1", m1=REMOVED_M9_IN_DATABASE, platform="")
 
     for code in ("upgrade.patch", "members.removed_in_database"):
-        told = found(replace(seen, platform=seen.target.platform), code)[0].next_step
-        assert "k3s 1.32.12 and later patches, 1.33.8 to 1.33.10" in told
-        assert "etcd binary" not in told
+        hint = findings_for(replace(facts, platform=facts.target.platform), code)[0].next_step
+        assert "k3s 1.32.12 and later patches, 1.33.8 to 1.33.10" in hint
+        assert "etcd binary" not in hint
 
 
-HOUR = timedelta(hours=1)
+def inspected(name: str, *, flags: dict[str, str] | None = None, downgrade_to: str | None = None) -> MemberUpgradeFacts:
+    """Return a member whose files and settings were all read on its node."""
+    member_records = replace(records(downgrade_to=downgrade_to), member_id=member_id(name))
+    return MemberUpgradeFacts(name, member_id(name), records=member_records, settings=SettingsBySource(flags or {}))
 
 
-def read(name: str, *, flags: dict[str, str] | None = None, downgrade_to: str | None = None) -> MemberUpgradeFacts:
-    """Return a member of which everything was read, on its node."""
-    own = replace(records(downgrade_to=downgrade_to), member_id=member_id(name))
-    return MemberUpgradeFacts(name, member_id(name), records=own, settings=SettingsBySource(flags or {}))
+def uninspected(name: str) -> MemberUpgradeFacts:
+    reasons = dict.fromkeys((DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS), "no node access")
+    return MemberUpgradeFacts(name, member_id(name), uninspected=reasons)
 
 
-def from_outside(name: str) -> MemberUpgradeFacts:
-    unseen = dict.fromkeys((DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS), "on its node")
-    return MemberUpgradeFacts(name, member_id(name), uninspected=unseen)
-
-
-def stored(*wrong: tuple[int, str], source: dict[str, str] | None = None, **facts: Any) -> Manifest:
-    """Return the manifest of a snapshot of m1 from an hour ago; `wrong` are ids with what these members are really."""
-    one = snapshot(MORNING - HOUR, cluster_id=format_etcd_id(CLUSTER_ID)).manifest
-    entries = tuple(MisrecordedEntry(id=format_etcd_id(each), name="", is_really=kind) for each, kind in wrong)
-    taken_of = one.source.replace(
-        **{"member_id": format_etcd_id(member_id("m1")), "member_name": "m1", **(source or {})}
+def manifest(
+    *,
+    source_member: str = "m1",
+    cluster_id: int = CLUSTER_ID,
+    misrecorded: tuple[MisrecordedEntry, ...] | None = (),
+    downgrade_to: str | None = None,
+) -> Manifest:
+    """Return the manifest of a snapshot that is one hour old."""
+    base = snapshot(MORNING - HOUR, cluster_id=format_etcd_id(cluster_id)).manifest
+    return base.replace(
+        source=base.source.replace(member_id=format_etcd_id(member_id(source_member)), member_name=source_member),
+        database=base.database.replace(misrecorded=misrecorded, downgrade_to=downgrade_to),
     )
-    return one.replace(source=taken_of, database=one.database.replace(**{"misrecorded": entries, **facts}))
 
 
-SOUND, READ, OUTSIDE = healthy(), tuple(map(read, NAMES)), tuple(map(from_outside, NAMES))
+HEALTHY = healthy()
+INSPECTED = tuple(map(inspected, NAMES))
+UNINSPECTED = tuple(map(uninspected, NAMES))
+DOWNGRADING = tuple(inspected(name, downgrade_to="3.4.0") for name in NAMES)
+REMOVED_MEMBER = MisrecordedEntry(id=format_etcd_id(0xDEAD), name="", is_really="removed")
 
 
-def outlook(members: Sequence[MemberUpgradeFacts] = OUTSIDE, seen: Observation = SOUND, **known: Any) -> UpgradeReport:
-    return UpgradeReport.outlook(survey_next_minor(ClusterCheck(seen), members, **known), cluster="prod")
+def outlook(
+    members: Sequence[MemberUpgradeFacts] = UNINSPECTED, observation: Observation = HEALTHY, **options: Any
+) -> UpgradeReport:
+    return UpgradeReport.outlook(survey_next_minor(ClusterCheck(observation), members, **options), cluster="prod")
 
 
-DEAD, M3 = (0xDEAD, "removed"), {"member_id": format_etcd_id(member_id("m3")), "member_name": "m3"}
-RESTARTED = all_bent(SOUND, metrics={"process_started_at": MORNING.timestamp() - 60})
-GOING_BACK = {"members": [read(name, downgrade_to="3.4.0") for name in NAMES], "newest": stored()}
-WITH_FLAG = [read("m1"), read("m2", flags={"enable-v2": "false"}), read("m3")]
-IS_REMOVED, IS_LEARNER, OPEN = "members.removed_in_database", "members.learner_in_database", "etcd.downgrade_open"
-OUTLOOKS = {
-    "everything was seen": ({"members": READ}, "sound"),
-    "nobody knows what a silent member runs": ({"members": READ, "seen": silent(SOUND, "m2")}, "unproven"),
-    "a removed member in the snapshot": ({"newest": stored(DEAD)}, IS_REMOVED),
-    "a promoted member in the snapshot": ({"newest": stored((member_id("m2"), "voter"))}, IS_LEARNER),
-    "the snapshot's own member was promoted": ({"newest": stored((member_id("m1"), "voter"))}, IS_LEARNER),
-    "one was removed since": ({"members": OUTSIDE[:2], "seen": healthy(2), "newest": stored(source=M3)}, "unproven"),
-    "all were restarted since, which is the cure": ({"seen": RESTARTED, "newest": stored(DEAD)}, "unproven"),
-    "a snapshot of another cluster": ({"newest": stored(DEAD, source={"cluster_id": "1"})}, "unproven"),
-    "of one that is gone": ({"newest": stored(DEAD, source={"member_id": "beef", "member_name": "old"})}, IS_REMOVED),
-    "a downgrade on the nodes": ({**GOING_BACK, "nodes_read_at": MORNING}, OPEN),
-    "that a newer snapshot has no more": ({**GOING_BACK, "nodes_read_at": MORNING - 2 * HOUR}, "sound"),
-    "a downgrade in the snapshot": ({"newest": stored(downgrade_to="3.4.0")}, OPEN),
-    "in one that tells nothing of members": ({"newest": stored(downgrade_to="3.4.0", misrecorded=None)}, OPEN),
-    "a flag that ends the next version": ({"members": WITH_FLAG}, "upgrade.setting_gone"),
-}
+def assert_outlook_for_3_6(report: UpgradeReport, verdict: OutlookVerdict, *codes: str) -> None:
+    assert report.minor == "3.6"
+    assert report.verdict is verdict
+    assert {finding.code for finding in report.findings} == set(codes)
 
 
-@rows("known, expected", OUTLOOKS)
-def test_outlook(known: dict[str, Any], expected: str) -> None:
-    """`expected` is the verdict, or the one finding that makes it unsound."""
-    report = outlook(**known)
-
-    verdict, codes = ("unsound", {expected}) if "." in expected else (expected, set())
-    assert (report.minor, report.verdict.value, {each.code for each in report.findings}) == ("3.6", verdict, codes)
+def test_outlook_is_sound_if_every_member_was_inspected() -> None:
+    assert_outlook_for_3_6(outlook(INSPECTED), OutlookVerdict.SOUND)
 
 
-def test_removed_members_harm_nobody_before_3_6() -> None:
-    report = outlook(seen=all_bent(SOUND, status={"version": "3.4.30"}), newest=stored(DEAD))
-
-    assert (report.minor, report.verdict) == ("3.5", OutlookVerdict.UNPROVEN)
+def test_outlook_is_unproven_if_a_member_is_unreachable() -> None:
+    assert_outlook_for_3_6(outlook(INSPECTED, silent(HEALTHY, "m2")), OutlookVerdict.UNPROVEN)
 
 
-def test_unproven_where_nobody_can_look_at_the_nodes() -> None:
-    """What most clusters have from inside Kubernetes: one sound snapshot proves one member."""
-    report = outlook(newest=stored())
+@pytest.mark.parametrize("source_member", ["m1", "m9"], ids=["from a current member", "from a former member"])
+def test_outlook_reports_a_removed_member_in_the_snapshot(source_member: str) -> None:
+    report = outlook(newest=manifest(source_member=source_member, misrecorded=(REMOVED_MEMBER,)))
 
-    unseen = {(member, place) for member, place, _ in report.unchecked}
+    assert_outlook_for_3_6(report, OutlookVerdict.UNSOUND, "members.removed_in_database")
+
+
+@pytest.mark.parametrize("name", ["m1", "m2"], ids=["source member", "other member"])
+def test_outlook_reports_a_voter_that_the_snapshot_records_as_a_learner(name: str) -> None:
+    promoted = MisrecordedEntry(id=format_etcd_id(member_id(name)), name="", is_really="voter")
+
+    report = outlook(newest=manifest(misrecorded=(promoted,)))
+
+    assert_outlook_for_3_6(report, OutlookVerdict.UNSOUND, "members.learner_in_database")
+
+
+def test_outlook_ignores_a_member_that_was_removed_after_the_snapshot() -> None:
+    report = outlook(UNINSPECTED[:2], healthy(2), newest=manifest(source_member="m3"))
+
+    assert_outlook_for_3_6(report, OutlookVerdict.UNPROVEN)
+
+
+def test_outlook_ignores_a_removed_member_after_all_members_restarted() -> None:
+    """A restart repairs the member list in the database."""
+    restarted = all_bent(HEALTHY, metrics={"process_started_at": MORNING.timestamp() - 60})
+
+    report = outlook(observation=restarted, newest=manifest(misrecorded=(REMOVED_MEMBER,)))
+
+    assert_outlook_for_3_6(report, OutlookVerdict.UNPROVEN)
+
+
+def test_outlook_ignores_a_snapshot_of_another_cluster() -> None:
+    report = outlook(newest=manifest(cluster_id=1, misrecorded=(REMOVED_MEMBER,)))
+
+    assert_outlook_for_3_6(report, OutlookVerdict.UNPROVEN)
+
+
+def test_outlook_reports_an_open_downgrade_on_the_nodes() -> None:
+    report = outlook(DOWNGRADING, newest=manifest(), nodes_read_at=MORNING)
+
+    assert_outlook_for_3_6(report, OutlookVerdict.UNSOUND, "etcd.downgrade_open")
+
+
+def test_outlook_ignores_a_downgrade_that_is_closed_in_a_newer_snapshot() -> None:
+    report = outlook(DOWNGRADING, newest=manifest(), nodes_read_at=MORNING - 2 * HOUR)
+
+    assert_outlook_for_3_6(report, OutlookVerdict.SOUND)
+
+
+@pytest.mark.parametrize("misrecorded", [(), None], ids=["member list checked", "member list not checked"])
+def test_outlook_reports_an_open_downgrade_in_the_snapshot(misrecorded: tuple[()] | None) -> None:
+    report = outlook(newest=manifest(downgrade_to="3.4.0", misrecorded=misrecorded))
+
+    assert_outlook_for_3_6(report, OutlookVerdict.UNSOUND, "etcd.downgrade_open")
+
+
+def test_outlook_reports_a_flag_that_the_next_version_rejects() -> None:
+    report = outlook([inspected("m1"), inspected("m2", flags=V2_OFF), inspected("m3")])
+
+    assert_outlook_for_3_6(report, OutlookVerdict.UNSOUND, "upgrade.setting_gone")
+
+
+def test_removed_members_do_not_affect_an_upgrade_to_3_5() -> None:
+    observation = all_bent(HEALTHY, status={"version": "3.4.30"})
+
+    report = outlook(observation=observation, newest=manifest(misrecorded=(REMOVED_MEMBER,)))
+
+    assert report.minor == "3.5"
     assert report.verdict is OutlookVerdict.UNPROVEN
-    assert ("m1", DATABASE) not in unseen
-    assert {("m1", LOG), ("m2", DATABASE)} <= unseen
 
 
-def test_what_is_done_on_the_day_is_no_reason_against_the_version() -> None:
-    """No snapshot is kept for the way back, a minor would be skipped, and a single member cannot be spared."""
-    alone = DatabasePeek(1000, 2000, 5, members=(row("m1"),), raft=RaftMembers(frozenset({member_id("m1")})))
-    member = replace(READ[0], records=replace(READ[0].records, database=alone))
-    survey = survey_next_minor(ClusterCheck(healthy(1)), [member])
+def test_outlook_is_unproven_without_node_access() -> None:
+    """This is the usual case inside Kubernetes. A snapshot shows only the database of its source member."""
+    report = outlook(newest=manifest())
 
-    report = UpgradeReport.outlook(replace(survey, has_store=True, target=UpgradeTarget((3, 7))), cluster="prod")
+    unchecked = {(member, item) for member, item, _ in report.unchecked}
+    assert report.verdict is OutlookVerdict.UNPROVEN
+    assert ("m1", DATABASE) not in unchecked
+    assert {("m1", LOG), ("m2", DATABASE)} <= unchecked
+
+
+def test_outlook_ignores_findings_about_the_upgrade_procedure() -> None:
+    """This upgrade has no rollback snapshot, skips a minor version, and has no fault tolerance."""
+    database = DatabasePeek(1000, 2000, 5, members=(row("m1"),), raft=RaftMembers(frozenset({member_id("m1")})))
+    member = replace(inspected("m1"), records=replace(records(), database=database))
+    facts = survey_next_minor(ClusterCheck(healthy(1)), [member])
+
+    report = UpgradeReport.outlook(replace(facts, has_store=True, target=UpgradeTarget((3, 7))), cluster="prod")
 
     assert report.verdict is OutlookVerdict.SOUND
 
 
 @pytest.mark.parametrize(
-    "seen",
+    "observation",
     [
-        pytest.param(silent(SOUND, *NAMES), id="no member answers"),
-        pytest.param(all_bent(SOUND, status={"version": "3.7.4"}), id="nothing is known of what follows"),
-        pytest.param(Observation(MORNING, ()), id="there are backups alone"),
+        pytest.param(silent(HEALTHY, *NAMES), id="no member responds"),
+        pytest.param(all_bent(HEALTHY, status={"version": "3.7.4"}), id="newest known version"),
+        pytest.param(Observation(MORNING, ()), id="no endpoints"),
     ],
 )
-def test_nothing_is_said_where_no_next_minor_is_known(seen: Observation) -> None:
-    assert survey_next_minor(ClusterCheck(seen), ()) is None
+def test_no_outlook_if_the_next_minor_version_is_unknown(observation: Observation) -> None:
+    assert survey_next_minor(ClusterCheck(observation), ()) is None

@@ -1,10 +1,10 @@
-"""Before an upgrade: what nodes tell, and what a rehearsal makes of an etcd that starts on a copy, ends, or stalls."""
+"""Rehearsing an upgrade on a copy of a member, and collecting upgrade facts from the nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -31,231 +31,260 @@ from fakes.observations import healthy, member_id
 from fakes.talos import FakeFleet
 from fakes.toolset import GivenToolset
 
-ELECTS = '{"msg":"1 is starting a new election at term 5"}'
-ORIGINAL = EtcdDatabase.of_keys(5).to_bytes()
-WAITS = StartProgress(100, 100, has_leader=False)
-SERVES = StartProgress(110, 110, has_leader=True, cluster_version="3.7.0")
+ELECTION_LINE = '{"msg":"1 is starting a new election at term 5"}'
+DATABASE_BYTES = EtcdDatabase.of_keys(5).to_bytes()
+WAITING_FOR_LEADER = StartProgress(100, 100, has_leader=False)
+SERVING = StartProgress(110, 110, has_leader=True, cluster_version="3.7.0")
+DEADLINE_SECONDS = 60
 
 
 @dataclass
-class Start:
-    """Implements ports.programs.IsolatedMember. `now` is how far it is."""
+class FakeIsolatedMember:
+    """A ports.programs.IsolatedMember whose state never changes."""
 
-    now: StartProgress | None = None
+    state: StartProgress | None = None
     lines: Sequence[str] = ()
     exit_status: int | None = None
     overridden_settings: Sequence[str] = ("data-dir",)
 
     def progress(self) -> StartProgress | None:
-        return self.now
+        return self.state
 
     def log(self) -> Sequence[str]:
         return self.lines
 
 
-@dataclass
-class Machine:
-    """Implements IsolatedHost and ScratchDirectories. `original` is copied, and the new release `leaves` another."""
+class FakeHost:
+    """Implements IsolatedHost and ScratchDirectories.
 
-    directory: Path
-    first: Start = field(default_factory=lambda: Start(WAITS, [ELECTS]))
-    alone: Start = field(default_factory=lambda: Start(SERVES))
-    original: bytes = ORIGINAL
-    leaves: bytes = ORIGINAL
-    clock: FakeClock = field(default_factory=FakeClock)
-    forced: list[bool] = field(default_factory=list)
-    left_behind: tuple[str, ...] = ()
+    A rehearsal starts the copy twice: first with its node's settings, and then with --force-new-cluster, because a copy
+    has no quorum.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.first_start = FakeIsolatedMember(WAITING_FOR_LEADER, [ELECTION_LINE])
+        self.forced_start = FakeIsolatedMember(SERVING)
+        self.upgraded_database = DATABASE_BYTES
+        self.force_new_cluster_flags: list[bool] = []
+        self.stale_directories: tuple[str, ...] = ()
 
     @contextmanager
     def run(
         self, program: Path, data_dir: Path, settings: SettingsBySource, *, force_new_cluster: bool
-    ) -> Iterator[Start]:
-        self.forced.append(force_new_cluster)
+    ) -> Iterator[FakeIsolatedMember]:
+        self.force_new_cluster_flags.append(force_new_cluster)
         if force_new_cluster:
-            (data_dir / "member/snap/db").write_bytes(self.leaves)
-        yield self.alone if force_new_cluster else self.first
+            (data_dir / "member/snap/db").write_bytes(self.upgraded_database)
+        yield self.forced_start if force_new_cluster else self.first_start
 
     @contextmanager
     def open(self, *, expected_bytes: int) -> Iterator[Path]:
         yield self.directory
 
     def sweep(self) -> tuple[str, ...]:
-        swept, self.left_behind = self.left_behind, ()
-        return swept
-
-    def rehearse(
-        self, *, settings: SettingsBySource | None = None, programs: Sequence[str] = ("3.7.4",)
-    ) -> UpgradeRehearsal:
-        ports = RehearsalPorts(
-            fake_context(clock=self.clock), self.clock.advance, FakePrograms(etcd=programs), self, self
-        )
-        return rehearse_copy(
-            UpgradeTarget((3, 7)),
-            self._copy,
-            settings=settings or SettingsBySource(flags={"name": "m1"}),
-            running=EtcdVersion(3, 6, 17),
-            expected_bytes=1,
-            cluster="prod",
-            source="member m1",
-            dependencies=ports,
-            deadline=60,
-        )
-
-    def _copy(self, into: Path) -> int:
-        (into / "member/snap/db").parent.mkdir(parents=True)
-        return (into / "member/snap/db").write_bytes(self.original)
+        removed = self.stale_directories
+        self.stale_directories = ()
+        return removed
 
 
 @pytest.fixture
-def machine(tmp_path: Path) -> Machine:
-    return Machine(tmp_path)
+def host(tmp_path: Path) -> FakeHost:
+    return FakeHost(tmp_path)
 
 
-def results(rehearsal: UpgradeRehearsal) -> dict[str, bool | None]:
+def rehearse(
+    host: FakeHost,
+    *,
+    database: bytes = DATABASE_BYTES,
+    settings: SettingsBySource | None = None,
+    installed_versions: Sequence[str] = ("3.7.4",),
+) -> UpgradeRehearsal:
+    """Rehearse an upgrade from 3.6.17 to 3.7, and check that the rehearsal respects its deadline."""
+
+    def copy_member(destination: Path) -> int:
+        (destination / "member/snap").mkdir(parents=True)
+        return (destination / "member/snap/db").write_bytes(database)
+
+    clock = FakeClock()
+    ports = RehearsalPorts(fake_context(clock=clock), clock.advance, FakePrograms(etcd=installed_versions), host, host)
+    started_at = clock.monotonic()
+    rehearsal = rehearse_copy(
+        UpgradeTarget((3, 7)),
+        copy_member,
+        settings=settings or SettingsBySource(flags={"name": "m1"}),
+        running=EtcdVersion(3, 6, 17),
+        expected_bytes=1,
+        cluster="prod",
+        source="member m1",
+        dependencies=ports,
+        deadline=DEADLINE_SECONDS,
+    )
+    assert clock.monotonic() - started_at < DEADLINE_SECONDS + 5
+    return rehearsal
+
+
+def step_results(rehearsal: UpgradeRehearsal) -> dict[str, bool | None]:
     return {step.name: step.passed for step in rehearsal.steps}
 
 
-def test_release_that_starts_serves_and_keeps_the_data_passes(machine: Machine) -> None:
-    """First with everything that its node has, and then alone, because a copy has no quorum."""
-    machine.left_behind = ("etcd-dr-room-0123456789abcdef",)
+def test_passes_if_the_release_starts_serves_and_preserves_the_data(host: FakeHost) -> None:
+    host.stale_directories = ("etcd-dr-room-0123456789abcdef",)
 
-    found = machine.rehearse(settings=SettingsBySource(config={"experimental-corrupt-check-time": "1800000000000"}))
+    rehearsal = rehearse(host, settings=SettingsBySource(config={"experimental-corrupt-check-time": "1800000000000"}))
 
-    assert results(found) == {"copy": True, "start": True, "serve": True, "data": True}
-    assert (found.passed, found.release, found.replaced_settings) == (True, "3.7.4", ("data-dir",))
-    assert machine.forced == [False, True]
-    assert len(found.warnings) == 1, "a setting is off without a word"
-    assert machine.left_behind == (), "what a killed rehearsal left holds every Secret"
+    assert step_results(rehearsal) == {"copy": True, "start": True, "serve": True, "data": True}
+    assert rehearsal.passed
+    assert rehearsal.release == "3.7.4"
+    assert rehearsal.replaced_settings == ("data-dir",)
+    assert host.force_new_cluster_flags == [False, True]
+    assert len(rehearsal.warnings) == 1, "etcd 3.7 ignores the setting without logging it"
+    assert host.stale_directories == (), "the files of a killed rehearsal contain every Secret"
+
+
+def test_stops_if_the_first_start_crashes(host: FakeHost) -> None:
+    host.first_start = FakeIsolatedMember(lines=["panic: v2 WAL"], exit_status=2)
+
+    rehearsal = rehearse(host)
+
+    assert step_results(rehearsal) == {"copy": True, "start": False}
+    assert "v2 WAL" in rehearsal.steps[-1].detail
+
+
+def test_fails_if_the_member_never_reports_progress(host: FakeHost) -> None:
+    host.first_start = FakeIsolatedMember(state=None)
+
+    assert step_results(rehearse(host)) == {"copy": True, "start": False}
+
+
+def test_fails_if_the_member_stops_applying_entries(host: FakeHost) -> None:
+    host.first_start.state = StartProgress(50, 100, has_leader=False)
+
+    assert step_results(rehearse(host)) == {"copy": True, "start": False}
+
+
+def test_passes_for_a_learner_that_never_starts_an_election(host: FakeHost) -> None:
+    host.first_start.lines = []
+
+    assert step_results(rehearse(host)) == {"copy": True, "start": True, "serve": True, "data": True}
+
+
+def test_fails_if_the_cluster_version_is_not_upgraded(host: FakeHost) -> None:
+    host.forced_start.state = replace(SERVING, cluster_version="3.6.0")
+
+    rehearsal = rehearse(host)
+
+    assert step_results(rehearsal) == {"copy": True, "start": True, "serve": False}
+    assert "3.6.0" in rehearsal.steps[-1].detail
 
 
 @pytest.mark.parametrize(
-    ("bent", "fails_at", "detail"),
+    "database",
     [
-        pytest.param(
-            {"first": Start(None, ["panic: v2 WAL"], exit_status=2)},
-            "start",
-            "v2 WAL",
-            id="what ends is not started alone",
-        ),
-        pytest.param({"first": Start()}, "start", "", id="it tells nothing"),
-        pytest.param(
-            {"first": Start(StartProgress(50, 100, has_leader=False), [ELECTS])}, "start", "", id="it applies no more"
-        ),
-        pytest.param({"first": Start(WAITS)}, None, "", id="a learner is still, and holds no election"),
-        pytest.param(
-            {"alone": Start(replace(SERVES, cluster_version="3.6.0"))},
-            "serve",
-            "3.6.0",
-            id="the cluster version does not rise",
-        ),
-        pytest.param(
-            {"leaves": EtcdDatabase.of_keys(5, value_bytes=9).to_bytes()}, "data", "", id="the release alters a key"
-        ),
-        pytest.param({"leaves": ORIGINAL[:9000]}, "data", "", id="the release damages the database"),
+        pytest.param(EtcdDatabase.of_keys(5, value_bytes=9).to_bytes(), id="changed values"),
+        pytest.param(DATABASE_BYTES[:9000], id="truncated database"),
     ],
 )
-def test_rehearsal_ends_in_time(tmp_path: Path, bent: dict[str, Any], fails_at: str | None, detail: str) -> None:
-    machine, steps = Machine(tmp_path, **bent), ["copy", "start", "serve", "data"]
-    began = machine.clock.monotonic()
+def test_fails_if_the_release_alters_the_data(host: FakeHost, database: bytes) -> None:
+    host.upgraded_database = database
 
-    found = machine.rehearse()
-
-    assert results(found) == {step: step != fails_at for step in steps[: steps.index(fails_at or "data") + 1]}
-    assert detail in found.steps[-1].detail
-    assert machine.clock.monotonic() - began < 65
+    assert step_results(rehearse(host)) == {"copy": True, "start": True, "serve": True, "data": False}
 
 
-def test_damaged_database_is_told_by_its_own_name(machine: Machine) -> None:
-    """The copy is gone by then. No release is started on it."""
-    machine.original = machine.original[:9000]
-
+def test_error_for_a_damaged_database_refers_to_the_member_instead_of_the_copy(host: FakeHost) -> None:
+    """The copy no longer exists when the user reads the error."""
     with pytest.raises(SnapshotDamaged) as raised:
-        machine.rehearse()
+        rehearse(host, database=DATABASE_BYTES[:9000])
 
     assert raised.value.subject == "member m1"
-    assert str(machine.directory) not in str(raised.value.next_step)
-    assert machine.forced == []
+    assert str(host.directory) not in str(raised.value.next_step)
+    assert host.force_new_cluster_flags == [], "etcd must not be started"
 
 
-def test_settings_that_are_not_known_were_not_tried(machine: Machine) -> None:
-    """A data directory alone has none."""
-    unknown = machine.rehearse(settings=SettingsBySource())
+def test_reports_unknown_settings_as_a_limitation(host: FakeHost) -> None:
+    """The settings are unknown if the source is only a data directory."""
+    rehearsal = rehearse(host, settings=SettingsBySource())
 
-    assert "settings" not in unknown.steps[1].detail
-    assert "settings" in unknown.limitations
+    assert "settings" not in rehearsal.steps[1].detail
+    assert "settings" in rehearsal.limitations
 
 
-def test_missing_release_is_told_with_those_that_are_there(machine: Machine) -> None:
+def test_error_for_a_missing_release_lists_the_installed_releases(host: FakeHost) -> None:
     with pytest.raises(ToolMissing, match=r"3\.6\.17"):
-        machine.rehearse(programs=["3.6.17"])
-    assert machine.forced == []
+        rehearse(host, installed_versions=["3.6.17"])
+
+    assert host.force_new_cluster_flags == [], "etcd must not be started"
 
 
 M1, M2, M3 = map(member_id, ("m1", "m2", "m3"))
 CLUSTER = ClusterCheck(healthy(3), snapshots=None, platform="systemd")
-READ = MemberRecords(M1, read_errors={LOG: "it was not asked for"})
+M1_RECORDS = MemberRecords(M1, read_errors={LOG: "not requested"})
 
 
 @pytest.mark.parametrize("node", ["m2", "M2", "m2.example", "root@m2.example", "m2.example:50000"])
-def test_member_has_the_reason_of_its_own_node(node: str) -> None:
-    found = with_uninspected_members({M1: MemberUpgradeFacts("", records=READ)}, CLUSTER, {node: "no connection"})
+def test_attributes_a_node_failure_only_to_the_member_on_that_node(node: str) -> None:
+    members = with_uninspected_members(
+        {M1: MemberUpgradeFacts("", records=M1_RECORDS)}, CLUSTER, {node: "no connection"}
+    )
 
-    assert set(found) == {M1, M2, M3}
-    assert found[M1].records == READ
-    assert set(found[M2].uninspected) == {DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS}
-    assert "no connection" in found[M2].uninspected[LOG]
-    assert "no connection" not in found[M3].uninspected[LOG]
+    assert set(members) == {M1, M2, M3}
+    assert members[M1].records == M1_RECORDS
+    assert set(members[M2].uninspected) == {DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS}
+    assert "no connection" in members[M2].uninspected[LOG]
+    assert "no connection" not in members[M3].uninspected[LOG]
 
 
-def test_member_of_which_nothing_was_read_cannot_be_copied() -> None:
-    unread = dict.fromkeys((DATABASE, RAFT_SNAPSHOT, LOG), "no answer in time")
+def test_member_without_any_readable_file_counts_as_uninspected() -> None:
+    unread = dict.fromkeys((DATABASE, RAFT_SNAPSHOT, LOG), "timed out")
     member = MemberUpgradeFacts("", records=MemberRecords(M1, read_errors=unread), uninspected={SETTINGS: "no"})
 
-    found = with_uninspected_members({M1: member}, CLUSTER, {})[M1]
+    result = with_uninspected_members({M1: member}, CLUSTER, {})[M1]
 
-    assert (found.records, found.uninspected) == (None, {**unread, SETTINGS: "no"})
+    assert result.records is None
+    assert result.uninspected == {**unread, SETTINGS: "no"}
 
 
-def _refuse(_node: TalosNode, _member_id: int | None, _left: Callable[[], float]) -> MemberRecords:
+def deny_access(_node: TalosNode, _member_id: int | None, _remaining_seconds: Callable[[], float]) -> MemberRecords:
     raise AccessDenied("Read needs the role os:admin")
 
 
-def _read(_node: TalosNode, member_id: int | None, _left: Callable[[], float]) -> MemberRecords:
+def read_records(_node: TalosNode, member_id: int | None, _remaining_seconds: Callable[[], float]) -> MemberRecords:
     return MemberRecords(member_id or M2)
 
 
-def test_files_of_a_talos_node_tell_whose_they_are() -> None:
-    """Its address may be none that the member advertises."""
-    found, failures = survey_talos_nodes(FakeFleet(1), CLUSTER, read=_read, clock=FakeClock(), deadline=5.0)
+def test_identifies_the_member_on_a_talos_node_from_its_files() -> None:
+    """The node's address may differ from the addresses that the member advertises."""
+    members, failures = survey_talos_nodes(FakeFleet(1), CLUSTER, read=read_records, clock=FakeClock(), deadline=5.0)
 
-    assert {id_: node.node for id_, node in found.items()} == {M2: "10.0.0.1:50000"}
+    assert {id_: node.node for id_, node in members.items()} == {M2: "10.0.0.1:50000"}
     assert failures == {}
 
 
-def test_talos_node_that_tells_nothing_has_its_reason() -> None:
+def test_reports_why_a_talos_node_could_not_be_inspected() -> None:
     fleet = FakeFleet(2)
     fleet["10.0.0.2:50000"].is_off = True
 
-    found, failures = survey_talos_nodes(fleet, CLUSTER, read=_refuse, clock=FakeClock(), deadline=5.0)
+    members, failures = survey_talos_nodes(fleet, CLUSTER, read=deny_access, clock=FakeClock(), deadline=5.0)
 
-    assert found == {}
+    assert members == {}
     assert failures == {"10.0.0.1:50000": "Read needs the role os:admin", "10.0.0.2:50000": "connection refused"}
 
 
-class _Stopped:
-    """A connector that is asked once the user pressed Ctrl-C."""
+class CancelledConnector:
+    """Behaves like a connector after the user has pressed Ctrl-C."""
 
     def connect(self, _endpoint: str) -> Any:
         raise Cancelled("stopped on request (SIGINT)")
 
 
-def test_request_to_stop_ends_the_look_at_databases(tmp_path: Path) -> None:
-    """It is no reason why a database could not be seen. What a killed check left is removed before."""
+def test_cancellation_stops_the_survey_and_leaves_no_scratch_files(tmp_path: Path) -> None:
+    """Cancellation must not be recorded as a read error. Files from an earlier, killed check are removed first."""
     scratch = FakeScratch(tmp_path)
     scratch.stale = ("etcd-dr-scratch-0123456789abcdef",)
-    ports: Any = GivenToolset(scratch=scratch, connector=_Stopped())  # type: ignore[arg-type]  # it never connects
+    ports: Any = GivenToolset(scratch=scratch, connector=CancelledConnector())  # type: ignore[arg-type]
 
     with pytest.raises(Cancelled):
         survey_members(CLUSTER, {}, dependencies=ports)
 
-    assert (scratch.stale, scratch.left_behind) == ((), [])
+    assert scratch.stale == ()
+    assert scratch.left_behind == []
