@@ -1,10 +1,11 @@
-"""The rules of one lease and of sharing many, among them the promise that matters: never two leaders within bounds."""
+"""Lease acquisition and balancing. Two replicas must never lead at once while clock drift is within bounds."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from enum import Enum, auto
 
 import pytest
 from hypothesis import given, settings
@@ -23,187 +24,233 @@ from fakes.clock import MORNING
 
 TIMINGS = LeaseTimings(lease_seconds=30, renew_deadline_seconds=20, retry_seconds=5, request_seconds=4)
 FREE = LeaseRecord("prod", version="1")
-THEIRS = LeaseRecord("prod", holder="b", transitions=4, renewed_at=MORNING, version="1")
+HELD_BY_B = LeaseRecord("prod", holder="b", transitions=4, renewed_at=MORNING, version="1")
 
 
-def seen(*sights: tuple[int, LeaseRecord | None], name: str = "prod", me: str = "a") -> Candidacy:
-    """Return the view of a replica that saw these records at these seconds."""
-    view = Candidacy(name, me, TIMINGS)
-    for at, record in sights:
-        view = view.observe(record, at=at)
-    return view
+def candidacy_after(observations: dict[int, LeaseRecord | None], *, name: str = "prod", me: str = "a") -> Candidacy:
+    """Return the state of a replica that observed the given record at each given second."""
+    candidacy = Candidacy(name, me, TIMINGS)
+    for second, record in observations.items():
+        candidacy = candidacy.observe(record, at=second)
+    return candidacy
 
 
-def led(name: str = "prod", *, wanted_by: str = "", answered_at: float = 0) -> Candidacy:
-    free = seen((0, None), name=name)
-    return free.after_write(
-        replace(free.acquisition(MORNING), version="2", wanted_by=wanted_by), started_at=0, at=answered_at
-    )
+def acquired(name: str = "prod", *, wanted_by: str = "", confirmed_at: float = 0) -> Candidacy:
+    free = candidacy_after({0: None}, name=name)
+    record = replace(free.acquisition(MORNING), version="2", wanted_by=wanted_by)
+    return free.after_write(record, started_at=0, at=confirmed_at)
 
 
-def held_by(name: str, holder: str, *, wanted_by: str = "") -> Candidacy:
-    return seen((0, replace(THEIRS, cluster=name, holder=holder, wanted_by=wanted_by)), name=name)
+def observed(name: str, *, holder: str, wanted_by: str = "") -> Candidacy:
+    return candidacy_after({0: replace(HELD_BY_B, cluster=name, holder=holder, wanted_by=wanted_by)}, name=name)
 
 
-def spread(*views: Candidacy) -> LeaseDistribution:
-    return LeaseDistribution.from_candidacies(views, me="a", now=1)
+def distribution_of(*candidacies: Candidacy) -> LeaseDistribution:
+    return LeaseDistribution.from_candidacies(candidacies, me="a", now=1)
+
+
+@pytest.mark.parametrize("record", [None, FREE], ids=["missing", "released"])
+def test_lease_without_a_holder_is_free_immediately(record: LeaseRecord | None) -> None:
+    assert candidacy_after({5: record}).free_seconds(5) == 0
 
 
 @pytest.mark.parametrize(
-    ("sights", "second"),
+    ("observations", "expires_at"),
     [
-        pytest.param([(5, None)], 5, id="one that does not exist"),
-        pytest.param([(5, FREE)], 5, id="one that was let go"),
+        pytest.param({100: HELD_BY_B, 120: replace(HELD_BY_B, version="9")}, 130, id="a new version is not a renewal"),
         pytest.param(
-            [(100, THEIRS), (120, replace(THEIRS, version="9"))],
-            130,
-            id="a whole lease after our first sight of the beat",
-        ),
-        pytest.param(
-            [(100, THEIRS), (125, replace(THEIRS, renewed_at=MORNING.replace(minute=1)))],
+            {100: HELD_BY_B, 125: replace(HELD_BY_B, renewed_at=MORNING.replace(minute=1))},
             155,
-            id="each beat begins the wait anew",
+            id="a renewal restarts the wait",
         ),
         pytest.param(
-            [(100, THEIRS), (129, replace(THEIRS, wanted_by="c", version="2"))],
+            {100: HELD_BY_B, 129: replace(HELD_BY_B, wanted_by="c", version="2")},
             130,
-            id="a wish of another replica is no beat",
+            id="a handover request is not a renewal",
         ),
-        pytest.param([(0, replace(THEIRS, lease_seconds=90))], 90, id="the longer of two durations counts"),
+        pytest.param({0: replace(HELD_BY_B, lease_seconds=90)}, 90, id="the holder uses a longer duration"),
     ],
 )
-def test_lease_is_free(sights: list[tuple[int, LeaseRecord | None]], second: int) -> None:
-    assert seen(*sights).free_seconds(second) == 0
-    assert second == sights[-1][0] or seen(*sights).free_seconds(second - 0.1) is None
+def test_lease_expires_one_duration_after_the_last_observed_renewal(
+    observations: dict[int, LeaseRecord | None], expires_at: int
+) -> None:
+    candidacy = candidacy_after(observations)
+
+    assert candidacy.free_seconds(expires_at - 0.1) is None
+    assert candidacy.free_seconds(expires_at) == 0
 
 
-def test_lease_that_was_never_looked_at_is_neither_free_nor_led() -> None:
-    assert (seen().free_seconds(100), seen().leads(100)) == (None, False)
+def test_unobserved_lease_is_neither_free_nor_acquired() -> None:
+    candidacy = candidacy_after({})
+
+    assert candidacy.free_seconds(100) is None
+    assert not candidacy.leads(100)
 
 
-def test_term_counts_from_the_beginning_of_the_write_and_ends_with_another_name_in_the_lease() -> None:
-    leading = led(answered_at=8)
+def test_renew_deadline_counts_from_the_start_of_the_write() -> None:
+    leader = acquired(confirmed_at=8)
 
-    assert (leading.leads(19.9), leading.leads(20), leading.has_lapsed(20)) == (True, False, True)
-    assert [leading.observe(record, at=9).leads(9) for record in (THEIRS, None)] == [False, False]
+    assert leader.leads(19.9)
+    assert not leader.leads(20)
+    assert leader.has_lapsed(20)
 
 
-def test_each_term_has_a_higher_number_than_the_last_and_a_lapsed_one_is_never_picked_up() -> None:
-    lapsed = led().without_term()
+@pytest.mark.parametrize("record", [HELD_BY_B, None], ids=["taken over", "deleted"])
+def test_term_ends_when_the_leader_observes_that_it_lost_the_lease(record: LeaseRecord | None) -> None:
+    assert not acquired(confirmed_at=8).observe(record, at=9).leads(9)
 
-    assert [view.acquisition(MORNING).transitions for view in (seen((0, None)), seen((0, THEIRS)), lapsed)] == [1, 5, 2]
-    assert led().renewal(MORNING).transitions == 1
+
+def test_acquisition_increments_the_term_but_renewal_does_not() -> None:
+    assert candidacy_after({0: None}).acquisition(MORNING).transitions == 1
+    assert candidacy_after({0: HELD_BY_B}).acquisition(MORNING).transitions == 5
+    assert acquired().renewal(MORNING).transitions == 1
+
+
+def test_lapsed_term_is_never_resumed() -> None:
+    lapsed = acquired().without_term()
+
     assert not lapsed.leads(1)
     assert lapsed.free_seconds(25) is not None
+    assert lapsed.acquisition(MORNING).transitions == 2
 
 
-def test_letting_go_makes_it_free_at_once_and_keeps_the_wish() -> None:
-    released = led(wanted_by="c").release(MORNING)
+def test_release_frees_the_lease_and_keeps_the_handover_request() -> None:
+    released = acquired(wanted_by="c").release(MORNING)
 
-    assert (released.holder, released.wanted_by, seen((50, released), me="c").free_seconds(50)) == ("", "c", 0)
-
-
-def test_replica_with_too_few_asks_once_for_what_it_lacks_and_not_when_the_spread_is_fair() -> None:
-    views = [held_by(f"c{n}", "b") for n in range(5)]
-
-    asked = choose_leases_to_request(views, spread(*views), now=1)
-
-    after = [replace(v, record=v.handover_request()) if v in asked else v for v in views]
-    assert (len(asked), spread(*after).local_count, spread(*after).fair_share) == (2, 0, 3)
-    assert choose_leases_to_request(after, spread(*after), now=1) == ()
-    assert choose_leases_to_request(views[:1], spread(views[0]), now=1) == ()
+    assert released.holder == ""
+    assert released.wanted_by == "c"
+    assert candidacy_after({50: released}, me="c").free_seconds(50) == 0
 
 
-def test_holder_gives_what_was_asked_for_until_it_has_its_share() -> None:
-    asked = led(wanted_by="c")
+def test_replica_below_its_fair_share_requests_leases_only_once() -> None:
+    leases = [observed(f"c{n}", holder="b") for n in range(5)]
 
-    assert should_release_lease(asked, spread(asked, led("c0"), led("c1")), now=1)
-    assert not should_release_lease(asked, spread(asked, led("c0"), held_by("c9", "c")), now=1)
-    assert not should_release_lease(led(), spread(led(), led("c0"), led("c1")), now=1)
+    requested = choose_leases_to_request(leases, distribution_of(*leases), now=1)
 
-
-def test_whoever_has_its_share_leaves_a_free_lease_to_others_for_a_while() -> None:
-    """One lease duration, after which nothing stays without a leader."""
-    free = held_by("c3", "")
-    spread = LeaseDistribution("a", 3, {"a": 1, "b": 1, "c": 1})
-
-    assert not may_acquire(free, spread, now=29)
-    assert may_acquire(free, spread, now=30)
-    assert may_acquire(free, replace(spread, counts={"a": 0, "b": 1, "c": 1}), now=0)
+    assert len(requested) == 2
+    updated = [replace(lease, record=lease.handover_request()) if lease in requested else lease for lease in leases]
+    distribution = distribution_of(*updated)
+    assert distribution.local_count == 0
+    assert distribution.fair_share == 3
+    assert choose_leases_to_request(updated, distribution, now=1) == ()
 
 
-def test_a_lease_that_was_let_go_for_somebody_is_left_to_it() -> None:
-    """The one that asked takes it at once, everybody else waits."""
-    for_c = held_by("c3", "", wanted_by="c")
+def test_replica_does_not_request_the_only_lease() -> None:
+    lease = observed("c0", holder="b")
 
-    assert not may_acquire(for_c, LeaseDistribution("a", 3, {"a": 0, "b": 1}), now=1)
-    assert may_acquire(replace(for_c, me="c"), LeaseDistribution("c", 3, {"c": 1, "b": 1}), now=1)
+    assert choose_leases_to_request([lease], distribution_of(lease), now=1) == ()
+
+
+def test_holder_releases_only_requested_leases_above_its_fair_share() -> None:
+    requested = acquired(wanted_by="c")
+    unbalanced = distribution_of(requested, acquired("c0"), acquired("c1"))
+    balanced = distribution_of(requested, acquired("c0"), observed("c9", holder="c"))
+
+    assert should_release_lease(requested, unbalanced, now=1)
+    assert not should_release_lease(requested, balanced, now=1)
+    assert not should_release_lease(acquired(), distribution_of(acquired(), acquired("c0"), acquired("c1")), now=1)
+
+
+def test_replica_with_its_fair_share_waits_before_acquiring_a_free_lease() -> None:
+    """The wait is limited to one lease duration, so that no cluster stays without a leader."""
+    free = observed("c3", holder="")
+    distribution = LeaseDistribution("a", 3, {"a": 1, "b": 1, "c": 1})
+
+    assert not may_acquire(free, distribution, now=29)
+    assert may_acquire(free, distribution, now=30)
+    assert may_acquire(free, replace(distribution, counts={"a": 0, "b": 1, "c": 1}), now=0)
+
+
+def test_released_lease_is_reserved_for_the_replica_that_requested_it() -> None:
+    reserved = observed("c3", holder="", wanted_by="c")
+
+    assert not may_acquire(reserved, LeaseDistribution("a", 3, {"a": 0, "b": 1}), now=1)
+    assert may_acquire(replace(reserved, me="c"), LeaseDistribution("c", 3, {"c": 1, "b": 1}), now=1)
 
 
 @dataclass
-class Elector:
-    """A process whose steady clock runs at `rate`. One call at a time is on its way: begun, perhaps carried out."""
+class Replica:
+    """A process whose monotonic clock runs at `clock_rate`. It has at most one write in flight."""
 
-    view: Candidacy
-    rate: float
-    begun_at: float = 0
-    wanted: LeaseRecord | None = None
-    answer: LeaseRecord | None = None
+    candidacy: Candidacy
+    clock_rate: float
+    sent_at: float = 0
+    request: LeaseRecord | None = None
+    response: LeaseRecord | None = None
 
-    def local(self, true_seconds: float) -> float:
-        return true_seconds * self.rate
+    def local_time(self, now: float) -> float:
+        return now * self.clock_rate
 
-    def begin(self, stored: LeaseRecord | None, *, now: float, beat: int) -> None:
-        """Look, and send what should be written; whatever was on its way is given up by this side only."""
-        self.begun_at, self.wanted, self.answer = self.local(now), None, None
-        self.view = self.view.observe(stored, at=self.begun_at)
-        wall = MORNING + timedelta(seconds=beat)
-        if self.view.leads(self.begun_at):
-            self.wanted = self.view.renewal(wall)
-        elif self.view.without_term().free_seconds(self.begun_at) is not None:
-            self.wanted = self.view.without_term().acquisition(wall)
+    def send_request(self, stored: LeaseRecord | None, *, now: float, sequence: int) -> None:
+        """Abandon the previous write, read the lease, and renew or acquire it if that is allowed."""
+        self.sent_at = self.local_time(now)
+        self.request = None
+        self.response = None
+        self.candidacy = self.candidacy.observe(stored, at=self.sent_at)
+        wall_time = MORNING + timedelta(seconds=sequence)
+        if self.candidacy.leads(self.sent_at):
+            self.request = self.candidacy.renewal(wall_time)
+        elif self.candidacy.without_term().free_seconds(self.sent_at) is not None:
+            self.request = self.candidacy.without_term().acquisition(wall_time)
 
-    def hear(self, *, now: float) -> None:
-        if self.answer is not None:
-            self.view = self.view.after_write(self.answer, started_at=self.begun_at, at=self.local(now))
+    def receive_response(self, *, now: float) -> None:
+        if self.response is not None:
+            self.candidacy = self.candidacy.after_write(self.response, started_at=self.sent_at, at=self.local_time(now))
 
 
-def leaders_over_time(
-    steps: list[tuple[int, str, float]], rates: tuple[float, float], timings: LeaseTimings
-) -> Iterator[list[str]]:
-    """Yield who leads after each step: (which elector, what it does, true seconds until then)."""
+class Action(Enum):
+    SEND_REQUEST = auto()
+    APPLY_REQUEST = auto()
+    RECEIVE_RESPONSE = auto()
+
+
+@dataclass
+class Step:
+    replica: str
+    action: Action
+    delay_seconds: float = 0
+
+
+def leaders_after_each_step(steps: list[Step], clock_rates: dict[str, float]) -> Iterator[list[str]]:
     stored: LeaseRecord | None = None
     now = 0.0
-    electors = [Elector(Candidacy("prod", me, timings), rate) for me, rate in zip("ab", rates, strict=True)]
-    for number, (who, action, wait) in enumerate(steps):
-        now += wait
-        elector = electors[who]
-        if action == "begin":
-            elector.begin(stored, now=now, beat=number)
-        elif action == "arrive" and elector.wanted is not None:
-            if elector.wanted.version == (stored.version if stored else ""):
-                stored = elector.answer = replace(elector.wanted, version=str(number + 1))
-            elector.wanted = None
-        elif action == "hear":
-            elector.hear(now=now)
-        yield [each.view.me for each in electors if each.view.leads(each.local(now))]
-
-
-STEPS = st.lists(
-    st.tuples(st.sampled_from([0, 1]), st.sampled_from(["begin", "arrive", "hear"]), st.floats(0, 12)), max_size=80
-)
+    replicas = {name: Replica(Candidacy("prod", name, TIMINGS), rate) for name, rate in clock_rates.items()}
+    for sequence, step in enumerate(steps):
+        now += step.delay_seconds
+        actor = replicas[step.replica]
+        if step.action is Action.SEND_REQUEST:
+            actor.send_request(stored, now=now, sequence=sequence)
+        elif step.action is Action.APPLY_REQUEST and actor.request is not None:
+            if actor.request.version == (stored.version if stored else ""):
+                stored = actor.response = replace(actor.request, version=str(sequence + 1))
+            actor.request = None
+        elif step.action is Action.RECEIVE_RESPONSE:
+            actor.receive_response(now=now)
+        yield [name for name, replica in replicas.items() if replica.candidacy.leads(replica.local_time(now))]
 
 
 @settings(max_examples=4 * settings.default.max_examples)
-@given(steps=STEPS, rates=st.tuples(st.floats(0.9, 1.1), st.floats(0.9, 1.1)))
-def test_two_electors_never_lead_at_once(steps: list[tuple[int, str, float]], rates: tuple[float, float]) -> None:
-    """With any pauses, late writes, lost and late answers, and clocks whose rates differ by up to a fifth."""
-    assert all(len(leaders) <= 1 for leaders in leaders_over_time(steps, rates, TIMINGS))
+@given(
+    steps=st.lists(
+        st.builds(Step, st.sampled_from(["a", "b"]), st.sampled_from(Action), st.floats(0, 12)), max_size=80
+    ),
+    clock_rates=st.fixed_dictionaries({"a": st.floats(0.9, 1.1), "b": st.floats(0.9, 1.1)}),
+)
+def test_two_replicas_never_lead_at_once(steps: list[Step], clock_rates: dict[str, float]) -> None:
+    """The steps include pauses, delayed writes, and lost or delayed responses."""
+    assert all(len(leaders) <= 1 for leaders in leaders_after_each_step(steps, clock_rates))
 
 
-def test_two_electors_may_both_lead_when_clocks_differ_by_more_than_the_bound() -> None:
-    """The bound is real: a clock at a third of the other's speed makes a second leader, and this test can see one."""
-    steps = [(0, "begin", 0.0), (0, "arrive", 0.0), (0, "hear", 0.0)]
-    steps += [(1, "begin", 0.0), (1, "begin", 31.0), (1, "arrive", 0.0), (1, "hear", 0.0)]
+def test_two_replicas_can_both_lead_if_clock_drift_exceeds_the_bound() -> None:
+    """This also shows that the simulation can detect a second leader."""
+    steps = [
+        Step("a", Action.SEND_REQUEST),
+        Step("a", Action.APPLY_REQUEST),
+        Step("a", Action.RECEIVE_RESPONSE),
+        Step("b", Action.SEND_REQUEST),
+        Step("b", Action.SEND_REQUEST, delay_seconds=31),
+        Step("b", Action.APPLY_REQUEST),
+        Step("b", Action.RECEIVE_RESPONSE),
+    ]
 
-    assert ["a", "b"] in list(leaders_over_time(steps, (0.3, 1.0), TIMINGS))
+    assert ["a", "b"] in list(leaders_after_each_step(steps, clock_rates={"a": 0.3, "b": 1.0}))

@@ -1,4 +1,4 @@
-"""What a Kubernetes database has that may be gone from the world: found in its records, and told only where that is sure."""
+"""Detection of Kubernetes nodes, webhooks and API server addresses that may be stale after a restore."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from etcd_dr.hints import hint_commands
 from fakes.etcd_database import EtcdDatabase
 from fakes.stored_objects import key_of, stored
 
-Write = Callable[[Mapping[str, Any]], bytes]
+Encode = Callable[[Mapping[str, Any]], bytes]
 KIND = "ValidatingWebhookConfiguration"
 
 
@@ -24,17 +24,18 @@ def as_json(document: Mapping[str, Any]) -> bytes:
     return json.dumps(document).encode()
 
 
-class Kubernetes:
-    """A database in the making. `write` makes the values; `prefix` is the API server's."""
+class KubernetesDatabase:
+    """Builds an etcd database of Kubernetes objects. `prefix` is the API server's key prefix."""
 
-    def __init__(self, write: Write = stored, prefix: str = "/registry") -> None:
+    def __init__(self, encode: Encode = stored, prefix: str = "/registry") -> None:
         self.database = EtcdDatabase.of_keys(50)
-        self.write, self.prefix = write, prefix
+        self.encode = encode
+        self.prefix = prefix
 
-    def add(self, resource: str, api_version: str, kind: str, name: str, namespace: str = "", **more: Any) -> None:
-        metadata = {"name": name, **({"namespace": namespace} if namespace else {}), **more.pop("metadata", {})}
-        document = {"apiVersion": api_version, "kind": kind, "metadata": metadata, **more}
-        self.database.put(key_of(document, resource, prefix=self.prefix), self.write(document))
+    def add(self, resource: str, api_version: str, kind: str, name: str, namespace: str = "", **fields: Any) -> None:
+        metadata = {"name": name, **({"namespace": namespace} if namespace else {}), **fields.pop("metadata", {})}
+        document = {"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields}
+        self.database.put(key_of(document, resource, prefix=self.prefix), self.encode(document))
 
     def add_node(self, name: str, *, label: str = "control-plane") -> None:
         labels = {"metadata": {"labels": {f"node-role.kubernetes.io/{label}": ""}}}
@@ -42,11 +43,11 @@ class Kubernetes:
         self.add("minions", "v1", "Node", name, **labels, status=addresses)
 
     def add_webhook(self, name: str, service: str, *, policy: str = "Fail") -> None:
-        called = {"service": {"namespace": "system", "name": service}}
-        webhook = {"name": "a.example", "clientConfig": called, "failurePolicy": policy}
-        harmless = {"name": "b.example", "clientConfig": {"url": "https://x"}, "failurePolicy": "Fail"}
+        client_config = {"service": {"namespace": "system", "name": service}}
+        webhook = {"name": "a.example", "clientConfig": client_config, "failurePolicy": policy}
+        external = {"name": "b.example", "clientConfig": {"url": "https://x"}, "failurePolicy": "Fail"}
         api_version = "admissionregistration.k8s.io/v1"
-        self.add("validatingwebhookconfigurations", api_version, KIND, name, webhooks=[harmless, webhook])
+        self.add("validatingwebhookconfigurations", api_version, KIND, name, webhooks=[external, webhook])
 
     def add_service(self, name: str, *, ready: bool | None) -> None:
         self.add("services/specs", "v1", "Service", name, "system", spec={"type": "ClusterIP"})
@@ -55,63 +56,61 @@ class Kubernetes:
         slices = ("endpointslices", "discovery.k8s.io/v1", "EndpointSlice", f"{name}-x7k2p", "system")
         self.add(*slices, **labels, endpoints=[endpoint])
 
-    def left(self) -> StaleKubernetesState:
+    def find_stale(self) -> StaleKubernetesState:
         leases = frozenset(self.database.leases)
         return find_stale_objects(boltdb.records_with(self.database.to_bytes(), STALE_OBJECT_KEY_PARTS), leases)
 
 
-@pytest.mark.parametrize("write", [stored, as_json])
+@pytest.mark.parametrize("encode", [stored, as_json], ids=["protobuf", "json"])
 @pytest.mark.parametrize("prefix", ["/registry", "/k8s/prod"])
-def test_everything_is_found_in_any_form_and_below_any_prefix(write: Write, prefix: str) -> None:
-    """Of webhooks only those that must answer and cannot; of nodes only those of the control plane."""
-    kubernetes = Kubernetes(write, prefix)
-    for name, label in (("cp1", "control-plane"), ("cp2", "master"), ("worker-3", "worker")):
-        kubernetes.add_node(name, label=label)
+def test_finds_control_plane_nodes_and_required_webhooks_without_a_backend(encode: Encode, prefix: str) -> None:
+    kubernetes = KubernetesDatabase(encode, prefix)
+    kubernetes.add_node("cp1", label="control-plane")
+    kubernetes.add_node("cp2", label="master")
+    kubernetes.add_node("worker-3", label="worker")
     kubernetes.add_service("up", ready=True)
-    kubernetes.add_service("unsaid", ready=None)
+    kubernetes.add_service("unspecified", ready=None)
     kubernetes.add_service("down", ready=False)
-    for service in ("up", "unsaid", "down", "missing"):
-        kubernetes.add_webhook(f"of-{service}", service)
+    for service in ("up", "unspecified", "down", "missing"):
+        kubernetes.add_webhook(f"calls-{service}", service)
     kubernetes.add_webhook("may-fail", "missing", policy="Ignore")
 
-    found = kubernetes.left()
+    stale = kubernetes.find_stale()
 
-    assert [(node.name, node.addresses) for node in found.nodes] == [("cp1", ("10.0.0.1",)), ("cp2", ("10.0.0.2",))]
-    assert [(each.configuration, each.place, each.is_missing) for each in found.webhooks] == [
-        ("of-down", 1, False),
-        ("of-missing", 1, True),
+    assert [(node.name, node.addresses) for node in stale.nodes] == [("cp1", ("10.0.0.1",)), ("cp2", ("10.0.0.2",))]
+    assert [(webhook.configuration, webhook.place, webhook.is_missing) for webhook in stale.webhooks] == [
+        ("calls-down", 1, False),
+        ("calls-missing", 1, True),
     ]
 
 
-def test_addresses_without_a_lease_are_those_that_stay() -> None:
-    """etcd removes the others by itself; a lease that is not there removes nothing. What was deleted is no more."""
-    kubernetes = Kubernetes()
+def test_finds_api_server_addresses_without_a_valid_lease() -> None:
+    """etcd deletes the other addresses automatically when their leases expire."""
+    kubernetes = KubernetesDatabase()
     kubernetes.database.leases = (77,)
     for address, lease in (("10.0.0.1", 77), ("10.0.0.2", 0), ("10.0.0.3", 78), ("fd00::4", 0), ("10.0.0.5", 0)):
         kubernetes.database.put(f"/registry/masterleases/{address}".encode(), b"k8s\0", lease=lease)
     kubernetes.database.delete(b"/registry/masterleases/10.0.0.5")
     kubernetes.database.put(b"/registry/example.com/masterleases/ns/mine", b"{}")
 
-    assert [parse_masterlease_address(key) for key in kubernetes.left().addresses] == [
-        "10.0.0.2",
-        "10.0.0.3",
-        "fd00::4",
-    ]
+    addresses = [parse_masterlease_address(key) for key in kubernetes.find_stale().addresses]
+
+    assert addresses == ["10.0.0.2", "10.0.0.3", "fd00::4"]
 
 
-def test_record_in_the_store_can_have_no_other_key_removed_and_writes_no_command() -> None:
-    """Whoever may write to the bucket must not steer a recovery, or what is pasted into a shell."""
+def test_forged_record_cannot_delete_other_keys_or_inject_commands() -> None:
+    """Write access to the bucket must not give control over a recovery or over commands that users paste."""
     webhook = {"kind": KIND, "configuration": "x; reboot", "place": 0, "service": "a/b", "is_missing": True}
-    said = {"addresses": ["/registry/secrets/a/b", "/registry/masterleases/10.0.0.1", "$(reboot)/masterleases/::1"]}
+    record = {"addresses": ["/registry/secrets/a/b", "/registry/masterleases/10.0.0.1", "$(reboot)/masterleases/::1"]}
 
-    found = StaleKubernetesState.model_validate({**said, "webhooks": [webhook]})
+    stale = StaleKubernetesState.model_validate({**record, "webhooks": [webhook]})
 
-    assert found.addresses == ("/registry/masterleases/10.0.0.1",)
-    assert not fail_open_hint(found.webhooks)
+    assert stale.addresses == ("/registry/masterleases/10.0.0.1",)
+    assert not fail_open_hint(stale.webhooks)
 
 
-def machine(*names: str, was_seen: bool = True) -> MachineIdentity:
-    return MachineIdentity(frozenset(names), was_inspected=was_seen)
+def machine(*names: str, was_inspected: bool = True) -> MachineIdentity:
+    return MachineIdentity(frozenset(names), was_inspected=was_inspected)
 
 
 NODES = StaleKubernetesState(
@@ -119,20 +118,27 @@ NODES = StaleKubernetesState(
 )
 
 
-@pytest.mark.parametrize(
-    ("machines", "gone"),
-    [
-        ([machine("cp1"), machine("10.0.0.2"), machine("root-of-3", "10.0.0.3")], ""),
-        ([machine("cp1"), machine("10.0.0.2"), machine("cp4", "10.0.0.4")], "cp3.example"),
-        ([machine("cp1"), machine("10.0.0.2"), machine("an-alias", was_seen=False)], ""),
-        ([machine("etcd1", "10.9.0.1"), machine("etcd2", "10.9.0.2")], ""),
-        ([], ""),
-    ],
-    ids=["all there", "one replaced", "one not seen", "etcd elsewhere", "no way to the nodes"],
-)
-def test_node_is_called_gone_only_where_that_is_sure(machines: list[MachineIdentity], gone: str) -> None:
-    """A wrong alarm here would end with a healthy node deleted."""
-    found = [*compare_stale_resources(NODES, machines, removes_addresses=True)]
+def test_suggests_deleting_the_node_of_a_replaced_machine() -> None:
+    machines = [machine("cp1"), machine("10.0.0.2"), machine("cp4", "10.0.0.4")]
 
-    assert [each.code for each in found] == ["kubernetes.gone_nodes"] * bool(gone)
-    assert all(hint_commands(each.after) == [f"kubectl --kubeconfig FILE delete node {gone}"] for each in found)
+    [difference] = compare_stale_resources(NODES, machines, removes_addresses=True)
+
+    assert difference.code == "kubernetes.gone_nodes"
+    assert hint_commands(difference.after) == ["kubectl --kubeconfig FILE delete node cp3.example"]
+
+
+@pytest.mark.parametrize(
+    "machines",
+    [
+        pytest.param([machine("cp1"), machine("10.0.0.2"), machine("an-alias", "10.0.0.3")], id="all machines exist"),
+        pytest.param(
+            [machine("cp1"), machine("10.0.0.2"), machine("an-alias", was_inspected=False)],
+            id="one machine not inspected",
+        ),
+        pytest.param([machine("etcd1", "10.9.0.1"), machine("etcd2", "10.9.0.2")], id="external etcd"),
+        pytest.param([], id="no node access"),
+    ],
+)
+def test_does_not_report_a_node_that_may_still_exist(machines: list[MachineIdentity]) -> None:
+    """A false positive would lead the user to delete a healthy node."""
+    assert list(compare_stale_resources(NODES, machines, removes_addresses=True)) == []

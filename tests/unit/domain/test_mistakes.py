@@ -1,4 +1,4 @@
-"""What does not fit a model, in our words."""
+"""Translation of pydantic validation errors into messages for users."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Record(BaseModel):
 
 
 @pytest.mark.parametrize(
-    ("field", "value", "said"),
+    ("field", "value", "message"),
     [
         ("name", 1, "must be text"),
         ("number", "many", "must be an integer"),
@@ -56,16 +56,16 @@ class Record(BaseModel):
         ("unknown", 7, "is not a known key"),
     ],
 )
-def test_mistake_is_told_without_the_librarys_words(field: str, value: object, said: str) -> None:
-    """Whoever wrote a configuration file at night knows nothing of tuples and validation."""
+def test_describes_an_error_without_pydantic_terminology(field: str, value: object, message: str) -> None:
+    """The author of a configuration file should not need to know Python terms such as "tuple"."""
     with pytest.raises(ValidationError) as caught:
         Record.model_validate({field: value})
 
-    assert list(describe_validation_errors(caught.value)) == [(field, said)]
+    assert list(describe_validation_errors(caught.value)) == [(field, message)]
 
 
-def test_list_whose_entries_are_wrong_is_not_called_empty_as_well() -> None:
-    """Who is told that a list needs an entry looks for another mistake than the one in the entry."""
+def test_list_with_invalid_entries_is_not_also_reported_as_empty() -> None:
+    """The second message would distract from the actual error."""
     with pytest.raises(ValidationError) as caught:
         Record.model_validate({"entries": (1,)})
 

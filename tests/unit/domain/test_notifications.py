@@ -1,15 +1,10 @@
-"""What counts as wrong, where the help is, and when a receiver is told what.
-
-A row of TOLD has a receiver's preferences; looks such as `3:down,skew`, which name a minute and what holds then; and
-all that is said, in order, as `minute:change:code`.
-"""
+"""The conditions that cause notifications, and the times at which a receiver is notified."""
 
 from __future__ import annotations
 
 import re
 from dataclasses import replace
 from datetime import timedelta
-from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +16,7 @@ from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.findings.evaluation import finding_codes
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.operator.notifications import (
+    ConditionChange,
     NotificationLedger,
     ReceiverPreferences,
     collect_conditions,
@@ -34,61 +30,66 @@ from fakes.clock import MORNING
 from fakes.conditions import condition
 from fakes.health_report import health_report
 from fakes.observations import healthy, silent
-from rows import rows
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 
 
-def report(*silent_members: str) -> HealthReport:
-    return health_report(silent(healthy(3), *silent_members), cluster="prod")
+def report(*unreachable_members: str) -> HealthReport:
+    return health_report(silent(healthy(3), *unreachable_members), cluster="prod")
 
 
-def codes(**known: Any) -> list[str]:
-    return [condition.code for condition in collect_conditions(**known)]
+def codes(**inputs: Any) -> list[str]:
+    return [finding.code for finding in collect_conditions(**inputs)]
 
 
-def test_healthy_cluster_and_a_fresh_process_are_silent() -> None:
+def test_no_conditions_at_startup_or_for_a_healthy_cluster() -> None:
     assert codes() == codes(report=report(), catalog=catalog_of(snapshot("2026-08-20 03:00"))) == []
 
 
-def test_findings_are_conditions_worst_first() -> None:
-    """Lost quorum stands before the members that are down."""
-    found = collect_conditions(report=report("m2", "m3"))
+def test_conditions_are_sorted_by_descending_severity() -> None:
+    """Lost quorum is listed before the unreachable members."""
+    conditions = collect_conditions(report=report("m2", "m3"))
 
-    assert [c.severity.rank for c in found] == sorted((c.severity.rank for c in found), reverse=True)
-    assert {"member.unreachable"} < {c.code for c in found}
-    assert all(c.next_step for c in found)
+    assert [finding.severity.rank for finding in conditions] == sorted(
+        (finding.severity.rank for finding in conditions), reverse=True
+    )
+    assert {"member.unreachable"} < {finding.code for finding in conditions}
+    assert all(finding.next_step for finding in conditions)
 
 
-def test_nobody_is_called_for_an_info_or_for_what_only_an_upgrade_would_bring_out() -> None:
-    """An open downgrade is critical on 3.5, where a restart is enough, and a step like others on 3.6."""
-    quiet = {"members.removed_in_database": "warning", "etcd.downgrade_open": "warning", "member.learner": "info"}
+def test_ignores_info_findings_and_warnings_that_only_affect_upgrades() -> None:
+    """An open downgrade is critical on 3.5, where it breaks the next restart. On 3.6, it is a normal state."""
     critical = Finding("etcd.downgrade_open", Severity.CRITICAL, "open", "")
-    found = (*(Finding(code, Severity(severity), "", "") for code, severity in quiet.items()), critical)
+    findings = (
+        Finding("members.removed_in_database", Severity.WARNING, "", ""),
+        Finding("etcd.downgrade_open", Severity.WARNING, "", ""),
+        Finding("member.learner", Severity.INFO, "", ""),
+        critical,
+    )
 
-    assert list(collect_conditions(report=replace(report(), findings=found))) == [critical]
+    assert list(collect_conditions(report=replace(report(), findings=findings))) == [critical]
 
 
-def test_one_failed_run_is_repeated_before_anybody_is_told() -> None:
-    """The retry comes within a minute or two; from the second one on it is told with its reason."""
+def test_reports_snapshot_failures_only_if_they_repeat() -> None:
+    """A single failure is retried within a minute or two."""
     failure = Failure("store.denied", "the key is expired", "Renew it.")
 
     assert codes(failures=1, last_failure=failure) == []
-    [told] = collect_conditions(failures=3, last_failure=failure)
-    assert (told.code, told.next_step) == ("snapshot.failing", "Renew it.")
-    assert "the key is expired" in told.summary
+    [finding] = collect_conditions(failures=3, last_failure=failure)
+    assert (finding.code, finding.next_step) == ("snapshot.failing", "Renew it.")
+    assert "the key is expired" in finding.summary
 
 
-def test_every_damaged_snapshot_is_told_by_itself() -> None:
-    """The newest one is told by the health rules."""
+def test_reports_every_older_damaged_snapshot_separately() -> None:
+    """The health rules already report the newest snapshot."""
     old, middle, newest = (snapshot(f"2026-08-{day} 03:00", state="damaged") for day in (18, 19, 20))
 
-    found = collect_conditions(catalog=catalog_of(old, middle, newest))
+    conditions = collect_conditions(catalog=catalog_of(old, middle, newest))
 
-    assert [c.about for c in found] == [str(old.id), str(middle.id)]
+    assert [finding.about for finding in conditions] == [str(old.id), str(middle.id)]
 
 
-def test_failed_drill_is_told_until_a_later_one_passes() -> None:
+def test_reports_a_failed_drill_until_a_later_drill_passes() -> None:
     failed = with_proof(
         snapshot("2026-08-19 03:00"), VerificationLevel.RESTORABLE, VerificationResult.FAILED, detail="no start"
     )
@@ -99,90 +100,161 @@ def test_failed_drill_is_told_until_a_later_one_passes() -> None:
 
 
 def test_every_code_has_a_runbook_that_exists() -> None:
-    """A link to a missing page is worse than none."""
-    documented = set(finding_codes(ClusterCheck))
-    own = {"snapshot.failing", "snapshot.damaged", "drill.failed"}
+    health_codes = set(finding_codes(ClusterCheck))
+    operator_codes = {"snapshot.failing", "snapshot.damaged", "drill.failed"}
 
-    assert len(documented) > 40
-    assert {code for code in documented | own if not (DOCS / "runbooks" / runbook_page(code)).is_file()} == set()
-    assert own <= set(re.findall(r"`([a-z]+\.[a-z_]+)`", (DOCS / "how-to" / "send-notifications.md").read_text()))
-
-
-USUAL = ReceiverPreferences(settle=timedelta(minutes=1), repeat=timedelta(hours=4))
-HOLDING = {
-    "down": condition("down"),
-    "worse": condition("down", Severity.CRITICAL),
-    "tight": condition("tight", member=None),
-    "skew": condition("skew", Severity.CRITICAL),
-}
+    assert len(health_codes) > 40
+    assert {
+        code for code in health_codes | operator_codes if not (DOCS / "runbooks" / runbook_page(code)).is_file()
+    } == set()
+    assert operator_codes <= set(
+        re.findall(r"`([a-z]+\.[a-z_]+)`", (DOCS / "how-to" / "send-notifications.md").read_text())
+    )
 
 
-def follow(preferences: ReceiverPreferences, looks: str) -> tuple[list[str], float | None]:
-    """Return what is said, and the minute for which the last look asks for another."""
-    ledger: NotificationLedger = {}
-    said = []
-    for minute, _, names in (look.partition(":") for look in looks.split()):
-        holding = [HOLDING[name] for name in names.split(",") if name]
-        verdict = decide_notifications(
-            ledger, holding, now=MORNING + timedelta(minutes=float(minute)), preferences=preferences
-        )
-        ledger = verdict.ledger
-        said += [f"{minute}:{change.value}:{entry.condition.code}" for change, entry in verdict.updates]
-    return said, verdict.next_check_at and (verdict.next_check_at - MORNING) / timedelta(minutes=1)
+MINUTE = timedelta(minutes=1)
+PREFERENCES = ReceiverPreferences(settle=MINUTE, repeat=240 * MINUTE)
+DOWN = condition("down")
+DOWN_CRITICAL = condition("down", Severity.CRITICAL)
+LOW_SPACE = condition("low-space", member=None)
+SKEW_CRITICAL = condition("skew", Severity.CRITICAL)
 
 
-SETTLED, RAISED = "0:down 1:down", "1:raised:down"
-TOLD = {
-    "once, after it has settled": (USUAL, f"{SETTLED} 2:down", RAISED),
-    "a blink is never told": (USUAL, "0:down 0.5 1:down 1.5 9", ""),
-    "what lasts is repeated": (USUAL, f"{SETTLED} 240:down 241:down 242:down", f"{RAISED} 241:reminder:down"),
-    "unless nobody wants that": (ReceiverPreferences(repeat=None), f"{SETTLED} 10000:down", RAISED),
-    "what is over is told once it stays so": (USUAL, f"{SETTLED} 5 5.5:down 6 7 8", f"{RAISED} 7:resolved:down"),
-    "worse at once, better not": (USUAL, f"{SETTLED} 2:worse 3:down 4:worse", f"{RAISED} 2:raised:down"),
-    "one moment is one message with news first": (
-        USUAL,
-        f"{SETTLED} 2:tight,skew 3:tight,skew",
-        f"{RAISED} 3:raised:skew 3:raised:tight 3:resolved:down",
-    ),
-    "the worst comes first though it is no news": (
-        ReceiverPreferences(repeat=timedelta(hours=4)),
-        "0:skew 1:skew 240:skew,down 241:skew,down",
-        "1:raised:skew 241:reminder:skew 241:raised:down",
-    ),
-    "an end that is not told is forgotten all the same": (
-        ReceiverPreferences(send_resolved=False, settle=timedelta(0)),
-        "0:down 1 2:down",
-        "0:raised:down 2:raised:down",
-    ),
-}
+class Receiver:
+    """Keeps the notification ledger of one receiver between checks."""
+
+    def __init__(self, preferences: ReceiverPreferences = PREFERENCES) -> None:
+        self.preferences = preferences
+        self.ledger: NotificationLedger = {}
+        self.next_check_at = None
+
+    def check(self, *, minute: float, active: list[Finding]) -> list[tuple[ConditionChange, str]]:
+        """Return the change and the condition code of each notification that is due."""
+        now = MORNING + minute * MINUTE
+        decision = decide_notifications(self.ledger, active, now=now, preferences=self.preferences)
+        self.ledger = decision.ledger
+        self.next_check_at = decision.next_check_at
+        return [(change, entry.condition.code) for change, entry in decision.updates]
 
 
-@rows("preferences, looks, said", TOLD)
-def test_receiver_is_told(preferences: ReceiverPreferences, looks: str, said: str) -> None:
-    assert follow(preferences, looks)[0] == said.split()
+def receiver_notified_of(finding: Finding, preferences: ReceiverPreferences = PREFERENCES) -> Receiver:
+    """Return a receiver that was notified at minute 1 of a condition that started at minute 0."""
+    receiver = Receiver(preferences)
+    assert receiver.check(minute=0, active=[finding]) == []
+    assert receiver.check(minute=1, active=[finding]) == [(ConditionChange.RAISED, finding.code)]
+    return receiver
 
 
-def test_next_look_is_when_something_settles_or_is_to_be_repeated() -> None:
-    assert [follow(USUAL, looks)[1] for looks in ("0:down", f"{SETTLED} 2:down")] == [1, 241]
-    assert follow(ReceiverPreferences(repeat=None), f"{SETTLED} 10000:down")[1] is None
+def test_notifies_once_after_the_settle_time() -> None:
+    receiver = Receiver()
+
+    assert receiver.check(minute=0, active=[DOWN]) == []
+    assert receiver.check(minute=1, active=[DOWN]) == [(ConditionChange.RAISED, "down")]
+    assert receiver.check(minute=2, active=[DOWN]) == []
 
 
-def test_receiver_of_critical_things_hears_that_nobody_can_tell_and_of_its_clusters_only() -> None:
-    """With every member dead the verdict is unknown, and that is the worst night of all."""
+def test_ignores_a_condition_that_clears_within_the_settle_time() -> None:
+    receiver = Receiver()
+
+    assert receiver.check(minute=0, active=[DOWN]) == []
+    assert receiver.check(minute=0.5, active=[]) == []
+    assert receiver.check(minute=1, active=[DOWN]) == []
+    assert receiver.check(minute=1.5, active=[]) == []
+    assert receiver.check(minute=9, active=[]) == []
+
+
+def test_sends_a_reminder_after_the_repeat_interval() -> None:
+    receiver = receiver_notified_of(DOWN)
+
+    assert receiver.check(minute=240, active=[DOWN]) == []
+    assert receiver.check(minute=241, active=[DOWN]) == [(ConditionChange.REMINDER, "down")]
+    assert receiver.check(minute=242, active=[DOWN]) == []
+
+
+def test_reminders_can_be_disabled() -> None:
+    receiver = receiver_notified_of(DOWN, ReceiverPreferences(repeat=None))
+
+    assert receiver.check(minute=10_000, active=[DOWN]) == []
+    assert receiver.next_check_at is None
+
+
+def test_resolves_a_condition_after_it_stays_clear_for_the_settle_time() -> None:
+    receiver = receiver_notified_of(DOWN)
+
+    assert receiver.check(minute=5, active=[]) == []
+    assert receiver.check(minute=5.5, active=[DOWN]) == []
+    assert receiver.check(minute=6, active=[]) == []
+    assert receiver.check(minute=7, active=[]) == [(ConditionChange.RESOLVED, "down")]
+    assert receiver.check(minute=8, active=[]) == []
+
+
+def test_reports_a_higher_severity_immediately_but_only_once() -> None:
+    receiver = receiver_notified_of(DOWN)
+
+    assert receiver.check(minute=2, active=[DOWN_CRITICAL]) == [(ConditionChange.RAISED, "down")]
+    assert receiver.check(minute=3, active=[DOWN]) == []
+    assert receiver.check(minute=4, active=[DOWN_CRITICAL]) == []
+
+
+def test_groups_simultaneous_changes_and_lists_resolved_conditions_last() -> None:
+    receiver = receiver_notified_of(DOWN)
+
+    assert receiver.check(minute=2, active=[LOW_SPACE, SKEW_CRITICAL]) == []
+    assert receiver.check(minute=3, active=[LOW_SPACE, SKEW_CRITICAL]) == [
+        (ConditionChange.RAISED, "skew"),
+        (ConditionChange.RAISED, "low-space"),
+        (ConditionChange.RESOLVED, "down"),
+    ]
+
+
+def test_lists_a_critical_reminder_before_a_new_warning() -> None:
+    receiver = receiver_notified_of(SKEW_CRITICAL)
+
+    assert receiver.check(minute=240, active=[SKEW_CRITICAL, DOWN]) == []
+    assert receiver.check(minute=241, active=[SKEW_CRITICAL, DOWN]) == [
+        (ConditionChange.REMINDER, "skew"),
+        (ConditionChange.RAISED, "down"),
+    ]
+
+
+def test_reports_a_recurrence_even_if_resolved_notifications_are_disabled() -> None:
+    receiver = Receiver(ReceiverPreferences(send_resolved=False, settle=timedelta(0)))
+
+    assert receiver.check(minute=0, active=[DOWN]) == [(ConditionChange.RAISED, "down")]
+    assert receiver.check(minute=1, active=[]) == []
+    assert receiver.check(minute=2, active=[DOWN]) == [(ConditionChange.RAISED, "down")]
+
+
+def test_schedules_the_next_check_for_the_settle_time_and_then_the_reminder() -> None:
+    receiver = Receiver()
+
+    receiver.check(minute=0, active=[DOWN])
+    assert receiver.next_check_at == MORNING + MINUTE
+
+    receiver.check(minute=1, active=[DOWN])
+    receiver.check(minute=2, active=[DOWN])
+    assert receiver.next_check_at == MORNING + 241 * MINUTE
+
+
+def test_critical_receiver_also_gets_unknown_conditions_of_its_own_clusters() -> None:
+    """If every member is down, which is the worst case, the severity is unknown."""
     preferences = ReceiverPreferences(min_severity=Severity.CRITICAL, clusters=frozenset({"prod"}))
 
-    wanted = {
-        (name, s) for name in ("prod", "stage") for s in Severity if preferences.wants(name, condition(severity=s))
-    }
+    accepted = {severity for severity in Severity if preferences.wants("prod", condition(severity=severity))}
 
-    assert wanted == {("prod", Severity.UNKNOWN), ("prod", Severity.CRITICAL)}
+    assert accepted == {Severity.UNKNOWN, Severity.CRITICAL}
+    assert not any(preferences.wants("stage", condition(severity=severity)) for severity in Severity)
 
 
-@given(st.lists(st.tuples(st.integers(0, 30), st.sampled_from(["down", ""])), min_size=1, max_size=40))
-def test_whatever_happens_beginnings_and_ends_alternate(changes: list[tuple[int, str]]) -> None:
-    minutes = accumulate(waited for waited, _ in changes)
+@given(st.lists(st.tuples(st.integers(0, 30), st.booleans()), min_size=1, max_size=40))
+def test_raised_and_resolved_notifications_always_alternate(checks: list[tuple[int, bool]]) -> None:
+    receiver = Receiver()
+    minute = 0
+    notifications = []
 
-    said, _ = follow(USUAL, " ".join(f"{minute}:{name}" for minute, (_, name) in zip(minutes, changes, strict=True)))
+    for delay_minutes, is_down in checks:
+        minute += delay_minutes
+        notifications += receiver.check(minute=minute, active=[DOWN] if is_down else [])
 
-    news = [each.split(":")[1] for each in said if "reminder" not in each]
-    assert news == (["raised", "resolved"] * 20)[: len(news)]
+    changes = [change for change, _ in notifications if change is not ConditionChange.REMINDER]
+    assert changes == ([ConditionChange.RAISED, ConditionChange.RESOLVED] * 20)[: len(changes)]

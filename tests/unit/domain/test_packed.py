@@ -1,4 +1,4 @@
-"""Rows that wait compressed."""
+"""Sorting rows that are kept compressed in memory."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from etcd_dr.domain.packed import SortedRows
 
 
 @pytest.mark.parametrize("count", [0, 1, 500, 700, 2001])
-def test_rows_come_back_as_sorted_orders_them(count: int) -> None:
-    """Over blocks and runs, each time that they are read; equal ones stay in their order."""
+def test_sort_is_stable_and_the_result_can_be_read_repeatedly(count: int) -> None:
+    """The larger counts span several blocks and runs."""
     rows = [(f"name-{number * 7 % 100}", -number) for number in range(count)]
 
     packed = SortedRows(iter(rows), key=itemgetter(0), run_rows=700)

@@ -1,4 +1,4 @@
-"""Which text opens the certificates in a backup of k3s or RKE2."""
+"""Checks whether a server token can decrypt the certificates in a k3s or RKE2 backup."""
 
 from __future__ import annotations
 
@@ -17,28 +17,41 @@ def name_for(password: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("said", "needed", "expected"),
+    ("text", "backup_password"),
     [
-        (f"K10{HASH}::server:{PASSWORD}\n", PASSWORD, (True, False)),
-        (PASSWORD, PASSWORD, (True, False)),
-        (f"{PASSWORD}\r\n", PASSWORD, (True, False)),
-        (f"K10{HASH}::server:other", PASSWORD, (False, False)),
-        ("colons", PASSWORD, (False, False)),
-        (f"K10{HASH}::server:{PASSWORD}", f"K10{HASH}::server:{PASSWORD}", (True, False)),  # by an old release
-        ("any", "", (True, False)),  # likewise, by one that had none
-        (f"K10{HASH}::node:other", PASSWORD, (False, True)),
-        (f"K10{HASH}::node:{PASSWORD}", PASSWORD, (True, False)),  # agents have the same, unless they were given one
-        ("abcdef.0123456789abcdef", PASSWORD, (False, True)),
-        (f"K10{HASH}::abcdef.0123456789abcdef", PASSWORD, (False, True)),
+        pytest.param(f"K10{HASH}::server:{PASSWORD}\n", PASSWORD, id="full token"),
+        pytest.param(PASSWORD, PASSWORD, id="password only"),
+        pytest.param(f"{PASSWORD}\r\n", PASSWORD, id="Windows line ending"),
+        pytest.param(
+            f"K10{HASH}::server:{PASSWORD}", f"K10{HASH}::server:{PASSWORD}", id="old release that used the full token"
+        ),
+        pytest.param("any", "", id="old release without a token"),
+        pytest.param(f"K10{HASH}::node:{PASSWORD}", PASSWORD, id="default agent token with the server password"),
     ],
 )
-def test_token_is_told_from_others_as_k3s_reads_it(said: str, needed: str, expected: tuple[bool, bool]) -> None:
-    """Whole or the password alone, with the line's end that its file has; one for agents is named as that."""
-    token = ServerToken.check((name_for("rotated"), name_for(needed)), said)
+def test_accepts_the_same_tokens_as_k3s(text: str, backup_password: str) -> None:
+    token = ServerToken.check((name_for("rotated"), name_for(backup_password)), text)
 
-    assert (token.fits, token.is_for_agents) == expected
+    assert token.fits is True
+    assert token.is_for_agents is False
 
 
-def test_without_a_token_nothing_is_said_of_it() -> None:
-    """What is needed is known all the same."""
+@pytest.mark.parametrize(
+    ("text", "is_for_agents"),
+    [
+        pytest.param(f"K10{HASH}::server:other", False, id="wrong password"),
+        pytest.param("colons", False, id="part of the password"),
+        pytest.param(f"K10{HASH}::node:other", True, id="agent token"),
+        pytest.param("abcdef.0123456789abcdef", True, id="short bootstrap token"),
+        pytest.param(f"K10{HASH}::abcdef.0123456789abcdef", True, id="full bootstrap token"),
+    ],
+)
+def test_rejects_other_tokens_and_identifies_agent_tokens(text: str, is_for_agents: bool) -> None:
+    token = ServerToken.check((name_for("rotated"), name_for(PASSWORD)), text)
+
+    assert token.fits is False
+    assert token.is_for_agents is is_for_agents
+
+
+def test_records_only_the_required_token_names_if_no_token_is_given() -> None:
     assert ServerToken.check((name_for(PASSWORD),), None) == ServerToken(names=(name_for(PASSWORD),))

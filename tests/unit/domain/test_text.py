@@ -23,41 +23,45 @@ NOW = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
 
 
 def test_sizes_are_decimal_with_two_digits() -> None:
-    """As etcdctl prints them, so that two tools agree at a glance."""
+    """The format matches etcdctl, so that the output of both tools is easy to compare."""
     small = {0: "0 B", 999: "999 B", 1000: "1.0 kB", 9949: "9.9 kB", 9999: "10 kB", 753_696: "754 kB"}
     texts = small | {999_600: "1.0 MB", 1_310_000_000: "1.3 GB", 5 * 10**18: "5000 PB"}
 
-    assert {each: format_size(each) for each in texts} == texts
+    assert {size: format_size(size) for size in texts} == texts
 
 
 def test_durations_have_two_units_at_most() -> None:
     texts = {0: "0.0s", 0.44: "0.4s", 12: "12s", 200: "3m 20s", 3600: "1h", 14700: "4h 5m", 792000: "9d 4h"}
 
-    assert {each: format_duration(timedelta(seconds=each)) for each in texts} == texts
+    assert {seconds: format_duration(timedelta(seconds=seconds)) for seconds in texts} == texts
     assert format_duration(timedelta(seconds=-5)) == "-5.0s"
 
 
 def test_ages_have_one_unit() -> None:
-    """A unit is used once it is filled twice, so that an age is never off by half."""
+    """A unit is used only for values of at least two, which limits the rounding error."""
     texts = {0: "0s", 119: "119s", 120: "2m", 7199: "119m", 7200: "2h", 172_800: "2d", -0.5: "0s", -600: "in 10m"}
 
-    assert {each: format_age(NOW - timedelta(seconds=each), now=NOW) for each in texts} == texts
+    assert {seconds: format_age(NOW - timedelta(seconds=seconds), now=NOW) for seconds in texts} == texts
 
 
-def test_moments_rates_and_counts() -> None:
-    """Moments are UTC whatever zone they come in; bytes divided by next to nothing are no rate."""
+def test_timestamps_are_converted_to_utc() -> None:
     assert format_timestamp(datetime.fromisoformat("2026-08-20T05:00:00+02:00")) == "2026-08-20 03:00:00 UTC"
-    assert (format_rate(1_000_000, 0.0), format_rate(158_000_000, 1.0)) == ("", "158 MB/s")
-    assert (format_count(1, "member"), format_count(3, "member"), format_count(2, "copy", "copies")) == (
-        "1 member",
-        "3 members",
-        "2 copies",
-    )
+
+
+def test_rate_is_omitted_if_no_time_elapsed() -> None:
+    assert format_rate(158_000_000, 1.0) == "158 MB/s"
+    assert format_rate(1_000_000, 0.0) == ""
+
+
+def test_counts_use_the_correct_plural() -> None:
+    assert format_count(1, "member") == "1 member"
+    assert format_count(3, "member") == "3 members"
+    assert format_count(2, "copy", "copies") == "2 copies"
 
 
 @pytest.mark.parametrize("hostile", ["\x1b[2J", "\r", "\n", "\x07", "\u202e", "\x9b31m", "\t", "\udcff"])
-def test_terminal_sequences_are_shown_and_never_sent(hostile: str) -> None:
-    """A name from a bucket cannot rewrite what a person reads."""
+def test_escapes_terminal_control_sequences(hostile: str) -> None:
+    """An object name from a bucket must not be able to manipulate the terminal."""
     assert escape_unprintable(f"a{hostile}b").isprintable()
     assert escape_unprintable(f"a{hostile}b").startswith("a\\")
 
@@ -68,8 +72,8 @@ def test_any_text_becomes_printable(text: str) -> None:
     assert escape_unprintable(escape_unprintable(text)) == escape_unprintable(text)
 
 
-def test_what_a_node_says_in_several_lines_reads_as_one() -> None:
-    """Also where a program wrote the breaks as escapes, into JSON or between quotes."""
+def test_collapses_multiline_output_into_one_line() -> None:
+    """This includes escaped line breaks in JSON and in quoted strings."""
     assert (
         collapse_whitespace("1 error occurred:\n\t* deadline exceeded\n\n") == "1 error occurred: * deadline exceeded"
     )
@@ -77,4 +81,5 @@ def test_what_a_node_says_in_several_lines_reads_as_one() -> None:
     assert (
         collapse_whitespace(r"(log \"{\\\"err\\\":\\\"a:\\\\n\\\\tb\\\"}\")") == r"(log \"{\\\"err\\\":\\\"a: b\\\"}\")"
     )
-    assert (collapse_whitespace(r"var-lib\x2detcd.mount"), collapse_whitespace("")) == (r"var-lib\x2detcd.mount", "")
+    assert collapse_whitespace(r"var-lib\x2detcd.mount") == r"var-lib\x2detcd.mount"
+    assert collapse_whitespace("") == ""

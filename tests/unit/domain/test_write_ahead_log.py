@@ -1,4 +1,4 @@
-"""The identity at the head of a WAL, and what single entries ask for, in the forms that etcd and Kubernetes write."""
+"""Parsing the member identity and the requests in a write-ahead log (WAL)."""
 
 from __future__ import annotations
 
@@ -30,121 +30,128 @@ def frame(kind: int, checksum: int, data: bytes | None = None) -> bytes:
     return framed(number(1, kind) + number(2, checksum) + (b"" if data is None else text(3, data)))
 
 
-def head(member: int = MEMBER, cluster: int = CLUSTER, *, seed: int = 0, spoil: int = 0) -> bytes:
+def head(member: int = MEMBER, cluster: int = CLUSTER, *, seed: int = 0, flipped_crc_bits: int = 0) -> bytes:
     metadata = number(1, member) + number(2, cluster)
-    return frame(4, seed) + frame(1, crc32c(metadata, seed) ^ spoil, metadata)
+    return frame(4, seed) + frame(1, crc32c(metadata, seed) ^ flipped_crc_bits, metadata)
 
 
 @given(st.integers(1, 2**64 - 1), st.integers(1, 2**64 - 1), st.sampled_from([0, 0xDEADBEEF]))
-def test_ids_of_any_size_are_read_from_every_file(member: int, cluster: int, seed: int) -> None:
-    """A file that follows another one begins with the checksum that it carries on."""
+def test_reads_the_member_and_cluster_ids_from_any_wal_file(member: int, cluster: int, seed: int) -> None:
+    """Every file after the first starts with the running checksum of the previous file."""
     assert read_wal_identity(head(member, cluster, seed=seed).ljust(WAL_HEAD_BYTES, b"\0")) == WalIdentity(
         member, cluster
     )
 
 
 @given(st.binary(max_size=200))
-def test_bytes_that_are_no_wal_have_no_identity(raw: bytes) -> None:
+def test_rejects_random_bytes(raw: bytes) -> None:
     with pytest.raises(WalUnreadable):
         read_wal_identity(raw)
 
 
-def test_other_files_half_a_record_and_a_wrong_checksum_give_no_identity() -> None:
-    """An id from a damaged record would be taken for another cluster's."""
+def test_rejects_other_formats_truncated_records_and_wrong_checksums() -> None:
+    """An ID from a damaged record would be mistaken for the ID of another cluster."""
     for raw in (bytes(4096), b"\xff" * 4096, b"text, not a log" * 50, *(head()[:n] for n in range(len(head()) - 8))):
         with pytest.raises(WalUnreadable):
             read_wal_identity(raw)
     with pytest.raises(WalUnreadable, match="checksum"):
-        read_wal_identity(head(spoil=1) + bytes(400))
+        read_wal_identity(head(flipped_crc_bits=1) + bytes(400))
 
 
-def test_every_byte_may_be_wrong_or_missing_and_no_id_is() -> None:
-    whole = head() + bytes(400)
+def test_corruption_or_truncation_never_yields_a_wrong_id() -> None:
+    intact = head() + bytes(400)
 
-    for place in range(120):
-        for raw in (whole[:place], whole[:place] + bytes([whole[place] ^ 0x55]) + whole[place + 1 :]):
+    for offset in range(120):
+        for raw in (intact[:offset], intact[:offset] + bytes([intact[offset] ^ 0x55]) + intact[offset + 1 :]):
             with suppress(WalUnreadable):
                 assert read_wal_identity(raw) == WalIdentity(MEMBER, CLUSTER)
 
 
-def test_only_the_first_file_of_a_fresh_directory_is_asked() -> None:
-    """A later WAL repeats the metadata, but a restored directory has exactly this one."""
+def test_recognizes_the_name_of_the_first_wal_file() -> None:
+    """Later files repeat the metadata, but a newly restored directory contains only the first file."""
     names = ("0000000000000000-0000000000000000.wal", "0000000000000001-00000000000003e8.wal", "0.tmp")
 
     assert [is_first_wal(name) for name in names] == [True, False, False]
 
 
 @pytest.mark.parametrize(
-    "behind",
+    "tail",
     [
         pytest.param(b"", id="nothing"),
-        pytest.param(frame(5, crc32c(b"\x08\x00", 0), b"\x08\x00"), id="a record whose checksum is not carried on"),
+        pytest.param(frame(5, crc32c(b"\x08\x00", 0), b"\x08\x00"), id="record with a broken checksum chain"),
         pytest.param(frame(2, 7, b"\x08\x01"), id="an entry"),
-        pytest.param(b"\xff" * 40, id="what cannot be read"),
-        pytest.param(bytes(3000) + b"\x01", id="something behind zeros"),
+        pytest.param(b"\xff" * 40, id="unreadable bytes"),
+        pytest.param(bytes(3000) + b"\x01", id="data after zeros"),
     ],
 )
-def test_log_is_unused_only_where_that_is_certain(behind: bytes) -> None:
-    """An entry may be a write that was confirmed."""
-    whole = (head() + behind).ljust(WAL_HEAD_BYTES, b"\0")
+def test_wal_counts_as_empty_only_if_nothing_follows_the_header(tail: bytes) -> None:
+    """Any entry could be an acknowledged write."""
+    raw = (head() + tail).ljust(WAL_HEAD_BYTES, b"\0")
 
-    assert (read_wal_identity(whole), has_wal_entries(whole)) == (WalIdentity(MEMBER, CLUSTER), bool(behind))
+    assert read_wal_identity(raw) == WalIdentity(MEMBER, CLUSTER)
+    assert has_wal_entries(raw) is bool(tail)
 
 
-def read(request: Request | bytes) -> tuple[Any, bytes]:
-    """Return what is read of a request or of any other entry, and the bytes that places count in."""
+def parse_entry(request: Request | bytes) -> tuple[Any, bytes]:
+    """Write a request or a raw entry to a WAL. Return the parsed request and the bytes that its offsets refer to."""
     log = MemberLogFile()
-    (log.entry if isinstance(request, bytes) else log.add)(request)
+    if isinstance(request, bytes):
+        log.entry(request)
+    else:
+        log.add(request)
     raw = log.sealed()
-    _, begin, end = parse_wal_file(raw).entries[0]
-    return parse_wal_request(raw, begin, end, base=0), raw
+    _, start, end = parse_wal_file(raw).entries[0]
+    return parse_wal_request(raw, start, end, base=0), raw
 
 
-GET, SEEN, OTHER = (3, text(1, KEY)), condition(KEY, 70_000), b"/registry/pods/shop/b"
+GET = (3, text(1, KEY))
+COMPARE = condition(KEY, 70_000)
+OTHER_KEY = b"/registry/pods/shop/b"
 
 
 @pytest.mark.parametrize("size", [0, 1, 300, 40_000])
-def test_update_is_read_alike_in_every_form(size: int) -> None:
-    """The usual one is read by a shortcut: with a read where it fails, or other fields, the long way is gone."""
+def test_fast_path_and_general_parser_agree_on_an_update(size: int) -> None:
+    """A read in the failure branch or an additional field bypasses the fast path."""
     value = b"2" * size
-    for seen, otherwise in ((SEEN, []), (SEEN, [GET]), (number(1, 0) + SEEN, [])):
-        step, raw = read(txn([seen], [put(KEY, value)], otherwise))
+    for compare, otherwise in ((COMPARE, []), (COMPARE, [GET]), (number(1, 0) + COMPARE, [])):
+        parsed, raw = parse_entry(txn([compare], [put(KEY, value)], otherwise))
 
-        [written] = step.then
+        [written] = parsed.then
         assert raw[written.value_offset : written.value_offset + written.size_bytes] == value
         assert (written.key, written.digest, written.lease) == (KEY, hash(value), 0)
-        assert (step.conditions, step.otherwise) == ((WalCompare(KEY, 2, 0, 70_000, is_range=False),), ())
+        assert parsed.conditions == (WalCompare(KEY, 2, 0, 70_000, is_range=False),)
+        assert parsed.otherwise == ()
 
 
-def test_no_step_of_a_transaction_is_missed() -> None:
-    """What resembles the usual form, and has more in it."""
+def test_parses_every_write_in_a_transaction() -> None:
+    """These transactions resemble the common update that the fast path handles."""
     for then, otherwise, counts in (
-        ([put(KEY, b"1"), delete(OTHER)], [], (2, 0)),
-        ([put(KEY, b"1")], [put(OTHER, b"1")], (1, 1)),
+        ([put(KEY, b"1"), delete(OTHER_KEY)], [], (2, 0)),
+        ([put(KEY, b"1")], [put(OTHER_KEY, b"1")], (1, 1)),
         ([put(KEY, b"1")], [GET, delete(KEY)], (1, 1)),
-        ([put(OTHER, b"1")], [], (1, 0)),
+        ([put(OTHER_KEY, b"1")], [], (1, 0)),
     ):
-        step, _ = read(txn([SEEN], then, otherwise))
-        assert (len(step.then), len(step.otherwise)) == counts
-    assert read(txn([SEEN], [put(KEY, b"1", lease=9)]))[0].then[0].lease == 9
+        parsed, _ = parse_entry(txn([COMPARE], then, otherwise))
+        assert (len(parsed.then), len(parsed.otherwise)) == counts
+    assert parse_entry(txn([COMPARE], [put(KEY, b"1", lease=9)]))[0].then[0].lease == 9
 
 
-def test_only_writes_count() -> None:
-    """The value of a request to the old store has the number of a put (etcdserver.proto, Request)."""
-    old = number(1, 5) + text(2, b"PUT") + text(3, b"/0/members/1/attributes") + text(4, b'{"name":"m1"}')
+def test_ignores_reads_and_v2_requests() -> None:
+    """The value of a v2 request has the same field number as a v3 put (etcdserver.proto, Request)."""
+    v2_request = number(1, 5) + text(2, b"PUT") + text(3, b"/0/members/1/attributes") + text(4, b'{"name":"m1"}')
 
-    assert [read(each)[0] for each in (GET, txn([SEEN], [GET]), old)] == [None] * 3
-    assert read(delete(KEY, b"\0"))[0] == WalDelete(KEY, b"\0")
+    assert [parse_entry(request)[0] for request in (GET, txn([COMPARE], [GET]), v2_request)] == [None] * 3
+    assert parse_entry(delete(KEY, b"\0"))[0] == WalDelete(KEY, b"\0")
 
 
-def test_log_ends_before_a_torn_record() -> None:
-    """As a copy of a running member has it; what lies before it counts."""
+def test_returns_the_entries_before_a_torn_record() -> None:
+    """A WAL that was copied from a running member can end in the middle of a record."""
     log = MemberLogFile()
     log.add(put(KEY, b"1"))
-    whole = len(log.data)
+    intact_bytes = len(log.data)
     log.add(put(KEY, b"2" * 100))
 
-    found = parse_wal_file(bytes(log.data[: whole + 60]))
+    parsed = parse_wal_file(bytes(log.data[: intact_bytes + 60]))
 
-    assert len(found.entries) == 1
-    assert found.problem
+    assert len(parsed.entries) == 1
+    assert parsed.problem

@@ -1,4 +1,4 @@
-"""Calls beside each other: how many run, and what a slow one holds up."""
+"""The concurrency limit of CallPool, and its handling of slow calls."""
 
 from __future__ import annotations
 
@@ -7,47 +7,50 @@ from threading import Event
 from etcd_dr.workflows.objects.call_pool import CallPool
 
 
-def test_no_more_calls_run_than_may_and_what_one_raises_is_returned() -> None:
-    calls = CallPool[str, int](int, concurrency=2, slow_seconds=3600)
-    calls.submit("10")
-    assert not calls.is_full
-    calls.submit("no number")
-    assert calls.is_full
+def test_limits_concurrency_and_returns_exceptions_as_results() -> None:
+    pool = CallPool[str, int](int, concurrency=2, slow_seconds=3600)
+    pool.submit("10")
+    assert not pool.is_full
+    pool.submit("no number")
+    assert pool.is_full
 
-    first = calls.wait()
-    assert not calls.is_full
-    ended = {each.key: each for each in (first, calls.wait())}
+    first = pool.wait()
+    assert not pool.is_full
+    completed = {call.key: call for call in (first, pool.wait())}
 
-    assert (ended["10"].result, type(ended["no number"].error)) == (10, ValueError)
-    calls.close()
+    assert completed["10"].result == 10
+    assert type(completed["no number"].error) is ValueError
+    pool.close()
 
 
-def test_slow_call_gives_its_place_away_and_ends_later() -> None:
-    """Not for ever: a server that answers nobody gets no thousand requests."""
-    goes_on = Event()
-    calls = CallPool[int, bool](lambda _: goes_on.wait(), concurrency=1, slow_seconds=0.01)
+def test_slow_calls_free_their_slots_up_to_a_limit() -> None:
+    """The limit prevents flooding an unresponsive server with requests."""
+    release = Event()
+    pool = CallPool[int, bool](lambda _: release.wait(), concurrency=1, slow_seconds=0.01)
 
     for number in range(4):
-        calls.submit(number)
-        assert calls.wait() is None
-    assert (len(calls.running), calls.is_full) == (4, True)
+        pool.submit(number)
+        assert pool.wait() is None
+    assert len(pool.running) == 4
+    assert pool.is_full
 
-    goes_on.set()
-    while (ended := calls.wait()) is None:
+    release.set()
+    while (completed := pool.wait()) is None:
         pass
-    assert (ended.result, ended.was_slow) == (True, True)
-    calls.close()
+    assert completed.result is True
+    assert completed.was_slow
+    pool.close()
 
 
-def test_wait_ends_when_it_is_woken() -> None:
-    """A person pressed Ctrl-C while the server says nothing."""
-    goes_on = Event()
-    calls = CallPool[int, bool](lambda _: goes_on.wait(), concurrency=1, slow_seconds=3600)
-    calls.submit(1)
+def test_wake_interrupts_a_wait() -> None:
+    """Ctrl-C must work while the server is not responding."""
+    release = Event()
+    pool = CallPool[int, bool](lambda _: release.wait(), concurrency=1, slow_seconds=3600)
+    pool.submit(1)
 
-    calls.wake()
+    pool.wake()
 
-    assert calls.wait() is None
-    assert calls.active == {1}
-    goes_on.set()
-    calls.close()
+    assert pool.wait() is None
+    assert pool.active == {1}
+    release.set()
+    pool.close()

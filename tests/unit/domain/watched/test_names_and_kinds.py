@@ -1,4 +1,4 @@
-"""What a file is by its bytes, and what its name tells. Most rows are the names that have one thing in common."""
+"""Parsing the names of external backup files, and detecting their format from their contents."""
 
 from __future__ import annotations
 
@@ -25,9 +25,10 @@ from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, TAIL_BYTES, Fi
 from fakes.backup_files import zipped
 from fakes.catalog import moment
 
-ISO, UNIX = "2023-08-20T10:00:00Z", 1692525600
+ISO = "2023-08-20T10:00:00Z"
+UNIX = 1692525600
 GARDENER = f"Full-00000000-00030009-{UNIX}"
-TOOLS = {
+NAMES_BY_PLATFORM = {
     "k3s": [f"etcd-snapshot-a.example.com-{UNIX}.zip", f"on-demand-node1-{UNIX}", f"etcd-snapshot-cp1-{UNIX} (1).zip"],
     "openshift": ["snapshot_2023-08-20_100000.db", "snapshot_2023-08-20_100000.db.gz"],
     "etcd-backup-restore": [f"{GARDENER}.zlib", f"{GARDENER}.gz.final", f"Full-00000000-12345678901-{UNIX}"],
@@ -38,23 +39,27 @@ TOOLS = {
 }
 
 
-@pytest.mark.parametrize("platform", TOOLS)
+@pytest.mark.parametrize("platform", NAMES_BY_PLATFORM)
 def test_time_and_platform_are_read_from_the_names_of_known_tools(platform: str) -> None:
-    for facts in map(parse_backup_name, TOOLS[platform]):
-        assert (facts.platform, facts.taken_at, facts.unusable_reason) == (platform, moment("2023-08-20 10:00"), "")
+    for facts in map(parse_backup_name, NAMES_BY_PLATFORM[platform]):
+        assert facts.platform == platform
+        assert facts.taken_at == moment("2023-08-20 10:00")
+        assert facts.unusable_reason == ""
 
 
-def test_details_that_a_name_carries_are_kept() -> None:
+def test_extracts_the_node_revision_and_warnings_from_a_name() -> None:
     assert parse_backup_name(f"etcd-snapshot-ip-10-0-0-7-{UNIX}").node == "ip-10-0-0-7"
     assert parse_backup_name(f"{GARDENER}.gz").last_revision == 30_009
     assert "UTC" in parse_backup_name("snapshot_2023-08-20_100000.db").assumption
     for name in ("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", "a.db.part", f"etcd-snapshot-node-{UNIX}.part"):
-        assert (bool(parse_backup_name(name).warning), parse_backup_name(name).unusable_reason) == (True, ""), name
+        assert parse_backup_name(name).warning, name
+        assert parse_backup_name(name).unusable_reason == "", name
 
 
-def test_folder_tells_less_than_a_name() -> None:
-    """It may be about something else, so what contradicts it counts more."""
-    in_folder, in_name = map(parse_backup_name, ("/backups/2023-08-20/etcd.db", "/2020-01-01/2023-08-20_100000.db"))
+def test_time_in_the_file_name_overrides_the_directory_name() -> None:
+    """The date in a directory name may be unrelated to the backup."""
+    in_folder = parse_backup_name("/backups/2023-08-20/etcd.db")
+    in_name = parse_backup_name("/2020-01-01/2023-08-20_100000.db")
 
     assert (in_folder.taken_at, in_folder.is_approximate) == (moment("2023-08-20"), True)
     assert "directory name" in in_folder.assumption
@@ -66,15 +71,16 @@ def test_folder_tells_less_than_a_name() -> None:
     [
         pytest.param(
             [f"Incr-00030010-00030020-{UNIX}.gz", f"Chunk-00000000-00030009-{UNIX}", f"{GARDENER}.Z"],
-            id="parts of Gardener",
+            id="Gardener deltas, chunks and LZW files",
         ),
         pytest.param(
-            ["0000000000000002-00000000000186a1.snap", "0000000000000000-0000000000000000.wal"], id="files of a member"
+            ["0000000000000002-00000000000186a1.snap", "0000000000000000-0000000000000000.wal"],
+            id="raft snapshots and WAL files",
         ),
-        pytest.param(["static_kuberesources_2023-08-20_100000.tar.gz"], id="resources of OpenShift"),
+        pytest.param(["static_kuberesources_2023-08-20_100000.tar.gz"], id="OpenShift static resources"),
     ],
 )
-def test_what_is_no_whole_snapshot_says_why_and_what_to_take_instead(names: list[str]) -> None:
+def test_unusable_file_has_a_reason_and_advice(names: list[str]) -> None:
     assert all(facts.unusable_reason and facts.advice for facts in map(parse_backup_name, names))
 
 
@@ -91,31 +97,32 @@ def test_what_is_no_whole_snapshot_says_why_and_what_to_take_instead(names: list
         ),
         pytest.param(
             ["2020-10-15T15:35:35.123456Z.db", "backup-1602776135123.db", "backup1602776135123456789.db"],
-            id="parts of a second",
+            id="fractional seconds",
         ),
         pytest.param(["pre-upgrade-cp1-1602776135.zip"], id="Unix seconds"),
         pytest.param(
-            ["etcd-Thu Oct 15 15:35:35 UTC 2020.db", "etcd-Thu Oct 15 03:35:35 PM UTC 2020.db"], id="as date prints it"
+            ["etcd-Thu Oct 15 15:35:35 UTC 2020.db", "etcd-Thu Oct 15 03:35:35 PM UTC 2020.db"],
+            id="output of the date command",
         ),
         pytest.param(["etcd-Do 15. Okt 17:35:35 CEST 2020.db", "15-10-2020_15-35-35_GMT.db"], id="the day first"),
         pytest.param(["2020-10-15T15:35:35Z_etcd-copied-2026-12-20T03:00:00Z.db"], id="the earlier of two"),
     ],
 )
-def test_exact_time_is_read_however_the_name_travelled(names: list[str]) -> None:
-    for found in map(time_in_name, names):
-        assert (found.timestamp, found.assumption) == (moment("2020-10-15 15:35:35"), "")
+def test_parses_an_exact_time_in_any_common_format(names: list[str]) -> None:
+    for parsed in map(time_in_name, names):
+        assert (parsed.timestamp, parsed.assumption) == (moment("2020-10-15 15:35:35"), "")
 
 
-def test_job_of_a_cron_job_is_named_by_its_minute() -> None:
-    found = time_in_name("etcd-backup-26712935-x7k2p.db")
+def test_parses_the_unix_minutes_in_a_cronjob_pod_name() -> None:
+    parsed = time_in_name("etcd-backup-26712935-x7k2p.db")
 
-    assert (found.timestamp, found.assumption) == (moment("2020-10-15 15:35"), "")
+    assert (parsed.timestamp, parsed.assumption) == (moment("2020-10-15 15:35"), "")
 
 
 @pytest.mark.parametrize(
-    ("names", "is_day"),
+    ("names", "is_date_only"),
     [
-        pytest.param(["20240131-0300", "nightly-20240131030000"], False, id="digits alone"),
+        pytest.param(["20240131-0300", "nightly-20240131030000"], False, id="digits only"),
         pytest.param(
             ["etcd-2024-01-31_030000.db", "etcd_2024.01.31-03h00.db", "etcd-2024-01-31_030000-0001.db"],
             False,
@@ -123,7 +130,7 @@ def test_job_of_a_cron_job_is_named_by_its_minute() -> None:
         ),
         pytest.param(["etcd-31-01-2024_0300.db", "etcd-01.31.2024 03.00.db"], False, id="year last"),
         pytest.param(
-            ["etcd 2024-01-31 at 03.00.00 - Copy.db", "etcd-2024-01-31 at 3.00.00 AM.db"], False, id="as macOS writes"
+            ["etcd 2024-01-31 at 03.00.00 - Copy.db", "etcd-2024-01-31 at 3.00.00 AM.db"], False, id="macOS format"
         ),
         pytest.param(
             ["etcd-20240131.db", "etcd-2024-1-31.db", "etcd-2024-01-31-99999.db"], True, id="a day, year first"
@@ -134,25 +141,26 @@ def test_job_of_a_cron_job_is_named_by_its_minute() -> None:
             id="a day, year last",
         ),
         pytest.param(
-            ["etcd-2024年1月31日.db", "etcd\u20132024\u201301\u201331.db"], True, id="a day, with other signs"
+            ["etcd-2024年1月31日.db", "etcd\u20132024\u201301\u201331.db"], True, id="date with Unicode separators"
         ),
     ],
 )
-def test_time_without_a_zone_is_read_as_utc_and_said_to_be(names: list[str], is_day: bool) -> None:
-    for found in map(time_in_name, names):
-        assert (found.timestamp, found.is_date_only) == (moment("2024-01-31" if is_day else "2024-01-31 03:00"), is_day)
-        assert "UTC" in found.assumption
+def test_time_without_a_zone_is_assumed_to_be_utc(names: list[str], is_date_only: bool) -> None:
+    for parsed in map(time_in_name, names):
+        assert parsed.timestamp == moment("2024-01-31" if is_date_only else "2024-01-31 03:00")
+        assert parsed.is_date_only is is_date_only
+        assert "UTC" in parsed.assumption
 
 
 @pytest.mark.parametrize(
     "names",
     [
         pytest.param(["", "db", "backup.db"], id="no number"),
-        pytest.param(["03-04-2024.db", "240131.db", "2024-01.db"], id="two readings, or too little"),
+        pytest.param(["03-04-2024.db", "240131.db", "2024-01.db"], id="ambiguous or incomplete"),
         pytest.param(["etcd-v3.5.16.db", "ip-10-0-0-7.db"], id="versions and addresses"),
         pytest.param(
             ["1999-12-31.db", "2012-01-01T00:00:00Z.db", "0000000001.db", "etcd-snapshot-node-0000000001"],
-            id="before etcd",
+            id="before etcd existed",
         ),
         pytest.param(
             ["2024-13-31.db", "snapshot_2023-13-40_996099.db", "x-2023-99-20T10:00:00Z.snap"], id="no such day"
@@ -162,13 +170,13 @@ def test_time_without_a_zone_is_read_as_utc_and_said_to_be(names: list[str], is_
         ),
     ],
 )
-def test_other_numbers_are_no_time(names: list[str]) -> None:
-    """A guess would move a backup in history."""
+def test_does_not_mistake_other_numbers_for_a_time(names: list[str]) -> None:
+    """A wrong guess would change the order of the backups."""
     assert [name for name in names if time_in_name(name) or parse_backup_name(name).taken_at] == []
 
 
 @pytest.mark.parametrize(
-    ("name", "allowed", "refused"),
+    ("name", "matching_days", "other_day"),
     [
         ("etcd-04-05-2024.db", ["2024-05-04", "2024-04-05"], "2024-06-04"),
         ("etcd-240131.db", ["2024-01-31"], "2024-02-02"),
@@ -182,16 +190,16 @@ def test_other_numbers_are_no_time(names: list[str]) -> None:
         ("etcd-Wednesday.db", ["2024-01-31"], "2024-02-03"),
     ],
 )
-def test_half_a_date_allows_some_days(name: str, allowed: list[str], refused: str) -> None:
-    """So that the date of a copy can be told from that of the backup."""
-    half = partial_date_in_name(name)
+def test_partial_date_matches_only_compatible_days(name: str, matching_days: list[str], other_day: str) -> None:
+    """This reveals a modification time that belongs to a later copy of the backup."""
+    partial_date = partial_date_in_name(name)
 
-    assert all(half.matches(moment(day)) for day in allowed)
-    assert not half.matches(moment(refused))
+    assert all(partial_date.matches(moment(day)) for day in matching_days)
+    assert not partial_date.matches(moment(other_day))
 
 
-def test_other_names_tell_no_half_date() -> None:
-    """A script that saves the same name each night must not be asked."""
+def test_does_not_mistake_other_names_for_a_partial_date() -> None:
+    """A script that uses the same name every night must not be required to specify a time."""
     for name in ("backup", "ip-10-12-16-20", "etcd-v20.10.17", "node-2379", "mon1", "sunrise", "may-be"):
         assert partial_date_in_name(f"{name}.db") is None, name
 
@@ -199,37 +207,37 @@ def test_other_names_tell_no_half_date() -> None:
 @pytest.mark.parametrize(
     ("path", "taken_at"),
     [
-        pytest.param("backups/main/2019-08-27T16:44:23Z-001038", "2019-08-27 16:44:23", id="the one above the file"),
-        pytest.param("nightly-20240131030000/cp1", "2024-01-31 03:00", id="the one above that"),
+        pytest.param("backups/main/2019-08-27T16:44:23Z-001038", "2019-08-27 16:44:23", id="parent directory"),
+        pytest.param("nightly-20240131030000/cp1", "2024-01-31 03:00", id="grandparent directory"),
         pytest.param(
             "kubeadm-backup-etcd-2024-01-31-03-00-00/etcd/member/snap",
             "2024-01-31 03:00",
-            id="the one above a data directory",
+            id="parent of a data directory",
         ),
-        pytest.param("project-2024-01-31/etcd/backups", None, id="none further up"),
-        pytest.param("", None, id="none at all"),
-        pytest.param("backups/2024/01/31", "2024-01-31", id="a calendar"),
-        pytest.param("backups/2024/01/31/03", "2024-01-31 03:00", id="a calendar with hours"),
-        pytest.param("backups/2024-01/31", "2024-01-31", id="a calendar of months"),
-        pytest.param("year=2024/month=01/day=31", "2024-01-31", id="a calendar with names"),
+        pytest.param("project-2024-01-31/etcd/backups", None, id="higher directories are ignored"),
+        pytest.param("", None, id="no directory"),
+        pytest.param("backups/2024/01/31", "2024-01-31", id="year, month and day directories"),
+        pytest.param("backups/2024/01/31/03", "2024-01-31 03:00", id="hour directory"),
+        pytest.param("backups/2024-01/31", "2024-01-31", id="combined year and month"),
+        pytest.param("year=2024/month=01/day=31", "2024-01-31", id="named partitions"),
     ],
 )
-def test_folders_tell_a_time(path: str, taken_at: str | None) -> None:
-    found = time_in_folders(path.split("/") if path else [])
+def test_parses_a_time_from_directory_names(path: str, taken_at: str | None) -> None:
+    parsed = time_in_folders(path.split("/") if path else [])
 
-    assert (found and found.timestamp) == (taken_at and moment(taken_at))
+    assert (parsed and parsed.timestamp) == (taken_at and moment(taken_at))
 
 
-def test_marks_of_copies_are_taken_off() -> None:
-    """Browsers, Windows, macOS and GNOME each have their own."""
+def test_removes_copy_markers_from_a_name() -> None:
+    """Browsers, Windows, macOS and GNOME use different markers."""
     marked = [f"a{mark}.db" for mark in (" (1)", "(1)", " - Copy", " - Copy (2)", " copy 2", " (copy)")]
 
     assert set(map(normalize_file_name, [*marked, "Copy of a.db", "a.db (1)"])) == {"a.db"}
 
 
 @given(st.sampled_from(["", "20", "Full-", "Incr-", "etcd-snapshot-"]), st.text("0123459T:.Z_ +%-/a²年\0", max_size=60))
-def test_no_name_makes_the_reading_fail(beginning: str, rest: str) -> None:
-    name = beginning + rest
+def test_name_parsers_never_raise(prefix: str, rest: str) -> None:
+    name = prefix + rest
     parse_backup_name(name)
     parse_backup_name(f"{name}.snap")
     time_in_name(name)
@@ -240,7 +248,7 @@ def test_no_name_makes_the_reading_fail(beginning: str, rest: str) -> None:
 PAGE = 4096
 
 
-def recognised(body: bytes) -> FileKind:
+def detect(body: bytes) -> FileKind:
     return detect_file_kind(head=body[:HEAD_BYTES], tail=body[-TAIL_BYTES:], size_bytes=len(body))
 
 
@@ -254,28 +262,29 @@ def database(pages: int = 6, page_size: int = PAGE) -> bytes:
 
 
 @pytest.mark.parametrize("page_size", [512, 4096, 16_384, 65_536])
-def test_whole_pages_are_a_database_and_with_a_trailer_a_snapshot(page_size: int) -> None:
-    """Judged by size as etcd judges it, whatever the page size of the machine it came from."""
-    assert recognised(database(page_size=page_size)).format is FileFormat.DATABASE
-    assert recognised(database(page_size=page_size) + bytes(32)).format is FileFormat.SNAPSHOT
+def test_checksum_trailer_distinguishes_a_snapshot_from_a_database(page_size: int) -> None:
+    """As in etcd, the trailer is detected from the file size, for any page size."""
+    assert detect(database(page_size=page_size)).format is FileFormat.DATABASE
+    assert detect(database(page_size=page_size) + bytes(32)).format is FileFormat.SNAPSHOT
 
 
-def test_first_page_alone_does_not_decide() -> None:
-    """The second is as good a sign; and zstd holds what does not compress in clear, 16 bytes in."""
-    assert recognised(bytes(PAGE) + database()[PAGE:] + bytes(32)).format is FileFormat.SNAPSHOT
-    assert recognised(b"\x28\xb5\x2f\xfd" + bytes(12) + meta_page(0)[16:]).format is FileFormat.ZSTD
+def test_detection_does_not_rely_only_on_the_first_meta_page() -> None:
+    """The second meta page is sufficient. Also, zstd stores incompressible data verbatim from offset 16."""
+    assert detect(bytes(PAGE) + database()[PAGE:] + bytes(32)).format is FileFormat.SNAPSHOT
+    assert detect(b"\x28\xb5\x2f\xfd" + bytes(12) + meta_page(0)[16:]).format is FileFormat.ZSTD
 
 
-@pytest.mark.parametrize("cut", [1, 31, 33, 100, 4000])
-def test_a_database_that_was_cut_off_is_named_as_that(cut: int) -> None:
-    kind = recognised((database() + bytes(32))[:-cut])
+@pytest.mark.parametrize("missing_bytes", [1, 31, 33, 100, 4000])
+def test_detects_a_truncated_database(missing_bytes: int) -> None:
+    kind = detect((database() + bytes(32))[:-missing_bytes])
 
     assert kind.format is FileFormat.TRUNCATED_DATABASE
     assert kind.is_database
     assert kind.advice
 
 
-SKIPPABLE, KEY = struct.pack("<II", 0x184D2A50, 4) + b"skip", pyrage.x25519.Identity.generate().to_public()
+SKIPPABLE = struct.pack("<II", 0x184D2A50, 4) + b"skip"
+KEY = pyrage.x25519.Identity.generate().to_public()
 LAYERS = {
     FileFormat.ZSTD: [zstandard.compress(b"x" * 99), SKIPPABLE + zstandard.compress(b"x")],
     FileFormat.GZIP: [gzip.compress(b"x" * 99)],
@@ -288,13 +297,15 @@ LAYERS = {
 
 
 @pytest.mark.parametrize("layer", LAYERS)
-def test_layers_are_named_as_the_decoder_knows_them(layer: FileFormat) -> None:
-    for kind in map(recognised, LAYERS[layer]):
-        assert (kind.format, kind.is_layer, kind.is_database) == (layer, True, False)
+def test_detects_compression_and_encryption_layers(layer: FileFormat) -> None:
+    for kind in map(detect, LAYERS[layer]):
+        assert kind.format is layer
+        assert kind.is_layer
+        assert not kind.is_database
 
 
 @pytest.mark.parametrize(
-    ("body", "words"),
+    ("body", "description"),
     [
         (b"", "empty"),
         (bytes(9_000), "filled with zeros"),
@@ -325,13 +336,13 @@ def test_layers_are_named_as_the_decoder_knows_them(layer: FileFormat) -> None:
     ],
     ids=lambda value: "" if isinstance(value, bytes) else None,
 )
-def test_what_is_no_database_is_named_with_advice(body: bytes, words: str) -> None:
-    """Somebody who fetched the wrong thing learns what it is and what to do."""
-    kind = recognised(body)
+def test_describes_an_unsupported_file_and_gives_advice(body: bytes, description: str) -> None:
+    kind = detect(body)
 
-    assert words in kind.description
+    assert description in kind.description
     assert kind.advice
-    assert (kind.is_database, kind.is_layer) == (False, False)
+    assert not kind.is_database
+    assert not kind.is_layer
 
 
 @pytest.mark.parametrize(
@@ -346,9 +357,9 @@ def test_what_is_no_database_is_named_with_advice(body: bytes, words: str) -> No
     ],
     ids=["terminal", "kubectl's note", "compressed", "powershell", "utf-8", "replaced"],
 )
-def test_binary_file_that_was_copied_as_text_is_named_as_that(body: bytes) -> None:
-    """Fetching it the same way again would not help."""
-    kind = recognised(body)
+def test_detects_corruption_by_a_text_mode_transfer(body: bytes) -> None:
+    """Repeating the same transfer would not help, so the advice must identify the cause."""
+    kind = detect(body)
 
     assert "corrupted by a text-mode transfer" in kind.description
     assert "kubectl exec without -t" in kind.advice
@@ -357,5 +368,5 @@ def test_binary_file_that_was_copied_as_text_is_named_as_that(body: bytes) -> No
 @given(st.binary(max_size=2_000), st.integers(0, 1 << 40))
 @example(b"\x00" * 16 + struct.pack("<II", 0xED0CDAED, 2), 24)
 @example(b"\xc3", 1)
-def test_any_bytes_have_an_answer(head: bytes, more: int) -> None:
-    assert detect_file_kind(head=head, tail=head, size_bytes=len(head) + more).description
+def test_describes_arbitrary_bytes(head: bytes, extra_bytes: int) -> None:
+    assert detect_file_kind(head=head, tail=head, size_bytes=len(head) + extra_bytes).description

@@ -118,11 +118,15 @@ def test_rejects_pruning_from_an_incomplete_source(make_plan: MakePlan) -> None:
         make_plan({}, is_complete=False)
 
 
-@pytest.mark.parametrize("server_limit", [("max_txn_ops", 5), ("max_request_bytes", 600)])
+@pytest.mark.parametrize(
+    ("max_txn_ops", "max_request_bytes"),
+    [pytest.param(5, 1536 << 10, id="operation limit"), pytest.param(128, 600, id="size limit")],
+)
 def test_remembers_a_lower_server_limit(
-    client: FakeKeyClient, make_plan: MakePlan, server_limit: tuple[str, int]
+    client: FakeKeyClient, make_plan: MakePlan, max_txn_ops: int, max_request_bytes: int
 ) -> None:
-    setattr(client, *server_limit)
+    client.max_txn_ops = max_txn_ops
+    client.max_request_bytes = max_request_bytes
     attempts = []
     client.before_commit = attempts.append
     values = {b"/app/%04d" % number: b"old" for number in range(2000)}

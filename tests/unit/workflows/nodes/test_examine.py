@@ -1,4 +1,4 @@
-"""The doctor's look: which nodes are chosen, and how often etcd itself is asked."""
+"""The nodes that `doctor` selects, and the number of times that it checks etcd."""
 
 from __future__ import annotations
 
@@ -14,48 +14,50 @@ from fakes.observations import bent, healthy
 
 
 @pytest.mark.parametrize(
-    ("deadline", "severity"), [(60.0, Severity.CRITICAL), (2.0, Severity.WARNING)], ids=["time for two", "for one only"]
+    ("deadline", "check_count", "severity"), [(60.0, 2, Severity.CRITICAL), (2.0, 1, Severity.WARNING)]
 )
-def test_etcd_is_looked_at_twice_where_that_tells_more(deadline: float, severity: Severity) -> None:
-    """As `health` does, as far as the deadline of the whole look allows."""
-    clock, looks = FakeClock(), list[Observation]()
+def test_confirms_divergence_with_a_second_check_if_the_deadline_allows(
+    deadline: float, check_count: int, severity: Severity
+) -> None:
+    clock = FakeClock()
+    observations: list[Observation] = []
 
     def observe() -> Observation:
-        looks.append(bent(healthy(at=clock.now()), "m3", status={"revision": 990}))
-        return looks[-1]
+        observations.append(bent(healthy(at=clock.now()), "m3", status={"revision": 990}))
+        return observations[-1]
 
     etcd = EtcdCheckOptions(observe, pause=clock.advance)
 
-    seen = examine_hosts([], platform="systemd", clock=clock, deadline=deadline, etcd=etcd)
+    result = examine_hosts([], platform="systemd", clock=clock, deadline=deadline, etcd=etcd)
 
-    assert [(f.code, f.severity) for f in seen.health] == [("members.diverged", severity)]
-    assert len(looks) == (2 if severity is Severity.CRITICAL else 1)
+    assert [(finding.code, finding.severity) for finding in result.health] == [("members.diverged", severity)]
+    assert len(observations) == check_count
 
 
-def test_healthy_etcd_is_looked_at_once() -> None:
-    clock, pauses = FakeClock(), list[float]()
+def test_checks_a_healthy_cluster_only_once() -> None:
+    clock = FakeClock()
+    pauses: list[float] = []
     etcd = EtcdCheckOptions(lambda: healthy(at=clock.now()), pause=pauses.append)
 
-    seen = examine_hosts([], platform="systemd", clock=clock, deadline=60.0, etcd=etcd)
+    result = examine_hosts([], platform="systemd", clock=clock, deadline=60.0, etcd=etcd)
 
-    assert (seen.health, pauses) == ((), [])
+    assert result.health == ()
+    assert pauses == []
 
 
 NODES = (*(NodeSection(name=f"cp{n}", address=f"10.0.0.{n}") for n in (1, 2)), NodeSection(name="cp3"))
 
 
-def test_node_is_named_by_name_or_address_and_an_unknown_one_is_refused() -> None:
+def test_selects_nodes_by_name_or_address_and_rejects_unknown_nodes() -> None:
     assert select_nodes(NODES, ["cp3", "10.0.0.1"]) == ["cp1", "cp3"]
     with pytest.raises(UsageError) as raised:
         select_nodes(NODES, ["cp1", "cp9"])
 
-    assert (raised.value.subject, raised.value.next_step) == (
-        "cp9",
-        "Specify one of the configured nodes: cp1, cp2, cp3",
-    )
+    assert raised.value.subject == "cp9"
+    assert raised.value.next_step == "Specify one of the configured nodes: cp1, cp2, cp3"
 
 
-def test_silent_member_leads_to_its_node_by_address_or_name() -> None:
-    """Where neither tells, none is chosen, and all are looked at."""
+def test_matches_an_unreachable_member_to_its_node_by_address_or_name() -> None:
+    """If no node matches, the result is empty and the caller inspects all nodes."""
     assert select_unreachable_nodes(NODES, endpoints=["https://10.0.0.2:2379"], names=["cp3", None]) == ["cp2", "cp3"]
     assert select_unreachable_nodes(NODES, endpoints=["https://etcd.example:2379"], names=[None]) == []

@@ -1,4 +1,4 @@
-"""One look at a Talos control plane: failures are values, and what hangs ends at the deadline."""
+"""Inspection of a Talos control plane. Failures are returned as results, and hanging calls time out."""
 
 from __future__ import annotations
 
@@ -12,37 +12,37 @@ from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_talos
 from fakes.talos import FakeFleet, FakeNode, FakePorts, observer_of
 
 
-def look(fleet: FakeFleet, *, deadline: float = 60.0) -> TalosObservation:
+def examine(fleet: FakeFleet, *, deadline: float = 60.0) -> TalosObservation:
     clock = SystemClock()
     etcd = EtcdCheckOptions(observer_of(fleet, clock=clock).observe)
     return examine_talos(fleet, fleet.nodes(), probe=FakePorts(False), clock=clock, deadline=deadline, etcd=etcd)
 
 
-def test_answers_of_all_nodes_are_taken_in() -> None:
-    """Each under its address."""
+def test_collects_separate_results_for_every_node() -> None:
     fleet = FakeFleet(2)
     fleet["10.0.0.1:50000"].publish(MACHINE_TYPE, "machine-type", "controlplane")
 
-    first, second = look(fleet).nodes
+    first, second = examine(fleet).nodes
 
     assert first.machine_type.value == "controlplane"
     assert second.machine_type.value is None
     assert first.trustd.value is False
 
 
-def test_question_that_is_refused_or_hangs_silences_no_other() -> None:
+def test_denied_or_timed_out_query_does_not_affect_other_queries() -> None:
     fleet = FakeFleet.healthy(1)
     fleet["10.0.0.1:50000"].fail("ServiceList", AccessDenied("no"))
-    fleet["10.0.0.1:50000"].fail("clock", MemberTimeout("silent"))
+    fleet["10.0.0.1:50000"].fail("clock", MemberTimeout("timed out"))
 
-    [node] = look(fleet).nodes
+    [node] = examine(fleet).nodes
 
-    assert (node.services.failure_code, node.clock.failure_code) == ("etcd.denied", "etcd.timeout")
-    assert all(answer.is_known for answer in (node.version, node.mounts, node.status))
+    assert node.services.failure_code == "etcd.denied"
+    assert node.clock.failure_code == "etcd.timeout"
+    assert all(result.is_known for result in (node.version, node.mounts, node.status))
 
 
-def test_node_without_a_connection_is_asked_nothing_more() -> None:
-    """Thirty questions would each wait for the same refusal."""
+def test_sends_no_more_queries_after_the_connection_fails() -> None:
+    """Otherwise about thirty queries would wait for the same error."""
     fleet = FakeFleet(1)
     fleet["10.0.0.1:50000"].fail("Version", MemberUnreachable("connection refused"))
 
@@ -51,18 +51,18 @@ def test_node_without_a_connection_is_asked_nothing_more() -> None:
     assert fleet["10.0.0.1:50000"].asked == ["Version"]
 
 
-def test_dead_node_is_a_value() -> None:
+def test_reports_an_unreachable_node_without_raising() -> None:
     fleet = FakeFleet(1)
     for call in ("Version", "EtcdStatus", "EtcdMemberList through quorum"):
         fleet["10.0.0.1:50000"].fail(call, MemberUnreachable("connection refused"))
 
-    [node] = look(fleet).nodes
+    [node] = examine(fleet).nodes
 
     assert not node.is_reachable
 
 
 class HangingNode(FakeNode):
-    """Does not answer about its version until the look is over."""
+    """A node whose version query blocks until `released` is set."""
 
     released = threading.Event()
 
@@ -76,10 +76,13 @@ class HangingFleet(FakeFleet):
         return HangingNode(address)
 
 
-def test_call_that_ignores_its_deadline_holds_up_nobody() -> None:
-    """A name lookup, say: the look ends, and the question is a failure."""
-    [node] = look(HangingFleet(1), deadline=0.3).nodes
-    HangingNode.released.set()
+def test_call_that_ignores_its_deadline_is_reported_as_a_timeout() -> None:
+    """A DNS lookup is an example of such a call."""
+    HangingNode.released.clear()
+    try:
+        [node] = examine(HangingFleet(1), deadline=0.3).nodes
+    finally:
+        HangingNode.released.set()
 
     assert node.version.failure_code == "etcd.timeout"
     assert node.status.was_attempted
