@@ -1,79 +1,107 @@
-"""One case of an alert, and how it is written down for `promtool test rules`.
+"""A test case for an alerting rule, and its conversion to the input of `promtool test rules`.
 
-- A row of a `Table` has the minute of the judgement, the series, and what `fires`; without that it is silent.
-- Time begins at 0: minute 30 is Unix time 1800.
-- `series` maps a series, as PromQL writes it, to its values: a number holds all the time; `steps` tells changes.
-- A series that names its `pod` is exposed by that process alone; every other one by each process of the variant.
-- A counter (`…_total`) counts in one process; where there are two, the other one stands at 0.
+Time starts at the Unix epoch, so minute 30 has the timestamp 1800.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum
 from itertools import groupby
-from typing import Any, Literal
+from typing import Any
 
 DAY = 24 * 60
-JUDGED_EVERY = 20
-"""Minutes between two judgements of a case that lasts for days; `minute` is a multiple of it."""
+"""One day in minutes."""
 
-Variant = Literal["one process", "two replicas", "replaced pod"]
-VARIANTS: tuple[Variant, ...] = ("one process", "two replicas", "replaced pod")
-
-Value = float | None
-"""None: nothing is exposed."""
+Sample = float | None
+"""The value of a series, or None while the series is absent."""
 
 
-@dataclass(frozen=True, slots=True)
-class Steps:
-    """Values from given minutes on."""
+class Topology(Enum):
+    """The operator pods that export the series of a case."""
 
-    since: tuple[tuple[int, Value], ...]
-
-    def at(self, minute: int) -> Value:
-        return next((value for begun, value in reversed(self.since) if begun <= minute), None)
+    ONE_POD = "one pod"
+    TWO_REPLICAS = "two replicas"
+    REPLACED_POD = "pod replaced halfway through"
 
 
 @dataclass(frozen=True, slots=True)
-class Growing:
-    """A counter that grows by so much each minute."""
+class FromMinute:
+    """Values by the minute at which they start. `FromMinute({0: 1, 30: None})` is 1 for 30 minutes and then absent."""
 
-    by: float
+    values: Mapping[int, Sample]
 
-    def at(self, minute: int) -> Value:
-        return self.by * minute
-
-
-def steps(*since: tuple[int, Value]) -> Steps:
-    """Return values that change: `steps((0, 1), (30, None))` is 1 for half an hour and then gone."""
-    return Steps(since)
-
-
-Values = float | Steps | Growing
+    def at(self, minute: int) -> Sample:
+        return next((value for start, value in reversed(self.values.items()) if start <= minute), None)
 
 
 @dataclass(frozen=True, slots=True)
-class Fired:
-    """An alert that is expected: its summary and description in one line, and its labels without the severity.
+class Increasing:
+    """A value that starts at 0 and increases at a constant rate."""
 
-    Without a text it is the rule's own, with these labels and this `value` filled in.
+    per_minute: float
+
+    def at(self, minute: int) -> Sample:
+        return self.per_minute * minute
+
+
+Values = float | FromMinute | Increasing
+"""The values of a series over time. A plain number is constant."""
+
+
+@dataclass(frozen=True, slots=True)
+class Firing:
+    """An expected alert.
+
+    `labels` excludes the severity. `text` is the summary followed by the description. It defaults to the rule's
+    template, filled in with `labels` and the formatted `value`.
     """
 
-    text: str
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str]
     value: str = ""
+    text: str = ""
 
-    def text_by(self, template: str) -> str:
-        said = re.sub(r"{{ with \$labels.member }}(.*){{ end }}", r"\1" if "member" in self.labels else "", template)
-        said = re.sub(r"{{ (?:\$labels.(\w+)|\.) }}", lambda found: self.labels[found[1] or "member"], said)
-        assert self.text or ("$value" in said) is bool(self.value), f"{self.value!r} and {said!r} do not fit"
-        return self.text or re.sub(r"{{ \$value.*?}}", self.value, said)
+    def expected_text(self, template: str) -> str:
+        if self.text:
+            return self.text
+        text = re.sub(r"{{ with \$labels.member }}(.*){{ end }}", r"\1" if "member" in self.labels else "", template)
+        text = re.sub(r"{{ (?:\$labels.(\w+)|\.) }}", lambda match: self.labels[match[1] or "member"], text)
+        assert ("$value" in text) is bool(self.value), f"specify a value if and only if {text!r} uses $value"
+        return re.sub(r"{{ \$value.*?}}", self.value, text)
 
 
-def fires(labels: Mapping[str, str], value: str = "", **more: str) -> tuple[Fired]:
-    return (Fired("", {**labels, **more}, value),)
+@dataclass(frozen=True, slots=True)
+class Case:
+    """The expected state of an alert at `minute`. If `expected` is None, the alert must not fire.
+
+    The keys of `series` are in PromQL notation. A series with a `pod` label is exported only by that pod. Other series
+    are exported by every pod, but counters (`_total`) stay at 0 in the second replica.
+    """
+
+    alert: str
+    description: str
+    minute: int
+    series: Mapping[str, Values]
+    expected: Firing | None = None
+
+    @property
+    def scrape_interval_minutes(self) -> int:
+        """Long cases use fewer samples to save time."""
+        return 4 if self.minute >= DAY / 2 else 1
+
+    @property
+    def evaluation_interval_minutes(self) -> int:
+        """`minute` must be a multiple of this interval."""
+        return 20 if self.minute >= DAY / 2 else 1
+
+    @property
+    def topologies(self) -> list[Topology]:
+        """The topologies to test. Replacing a pod resets its counters, which would change the case."""
+        if any(map(_is_counter, self.series)):
+            return [Topology.ONE_POD, Topology.TWO_REPLICAS]
+        return list(Topology)
 
 
 def series(name: str, **labels: str) -> str:
@@ -84,102 +112,66 @@ def in_pod(pod: str, name: str) -> str:
     return name.replace("}", f', pod="{pod}"}}')
 
 
-def one_of(name: str, label: str, words: str, holds: str, **labels: str) -> dict[str, float]:
-    """Return a series for each of the words, of which one is 1."""
-    return {series(name, **labels, **{label: word}): word == holds for word in words.split()}
+def state_set(name: str, label: str, states: Sequence[str], current: str, **labels: str) -> dict[str, float]:
+    """Return one series for each state. The current state has the value 1, and the others have 0."""
+    return {series(name, **labels, **{label: state}): float(state == current) for state in states}
 
 
-Table = Mapping[str, Mapping[str, tuple[Any, ...]]]
-"""Rows by their names, by the name of the alert without `EtcdDR`."""
-
-
-@dataclass(frozen=True, slots=True)
-class Case:
-    """What is expected of `alert` at `minute`; nothing in `fires`: it stays silent. `step` is minutes per sample."""
-
-    alert: str
-    why: str
-    minute: int
-    series: Mapping[str, Values]
-    fires: tuple[Fired, ...] = ()
-    step: int = 1
-
-    @property
-    def variants(self) -> tuple[Variant, ...]:
-        """A counter that begins anew in another pod is another case, so it is not tried as the same one."""
-        counts = any("_total" in name for name in self.series)
-        return VARIANTS[:2] if counts else VARIANTS
-
-
-def cases_in(table: Table) -> Iterator[Case]:
-    """Yield the cases of the rows; those of half a day or more have a sample every four minutes."""
-    for alert, rows in table.items():
-        for why, row in rows.items():
-            yield Case(f"EtcdDR{alert}", why, *row, step=4 if row[0] >= DAY / 2 else 1)
-
-
-def group_of(case: Case, variant: Variant, *, severity: str, template: str) -> dict[str, Any]:
-    """Return one test group of promtool's file."""
+def promtool_test_group(case: Case, topology: Topology, *, severity: str, template: str) -> dict[str, Any]:
+    expected_alerts = []
+    if case.expected:
+        labels = {"severity": severity, **case.expected.labels}
+        expected_alerts = [{"exp_labels": labels, "exp_annotations": {"text": case.expected.expected_text(template)}}]
     return {
-        "name": f"{case.alert}: {case.why} ({variant})",
-        "interval": f"{case.step}m",
-        "input_series": [
-            {"series": exposed, "values": _notation(case, values, until=until, since=since)}
-            for name, values in case.series.items()
-            for exposed, values, since, until in _exposed(case, name, values, variant)
-        ],
-        "alert_rule_test": [
-            {
-                "eval_time": f"{case.minute}m",
-                "alertname": case.alert,
-                "exp_alerts": [
-                    {
-                        "exp_labels": {"severity": severity, **fired.labels},
-                        "exp_annotations": {"text": fired.text_by(template)},
-                    }
-                    for fired in case.fires
-                ],
-            }
-        ],
+        "name": f"{case.alert}: {case.description} ({topology.value})",
+        "interval": f"{case.scrape_interval_minutes}m",
+        "input_series": list(_input_series(case, topology)),
+        "alert_rule_test": [{"eval_time": f"{case.minute}m", "alertname": case.alert, "exp_alerts": expected_alerts}],
     }
 
 
-def _exposed(case: Case, name: str, values: Values, variant: Variant) -> Iterator[tuple[str, Values, int, int]]:
-    """Yield what each process exposes of one series: its full name, values, first and last minute."""
-    end, middle = case.minute, case.minute // 2
-    if "pod=" in name:
-        yield name, values, 0, end
-        return
-    yield _labelled(name, "a"), values, 0, middle if variant == "replaced pod" else end
-    if variant == "two replicas":
-        yield _labelled(name, "b"), 0 if "_total" in name else values, 0, end
-    if variant == "replaced pod":
-        yield _labelled(name, "b"), values, middle, end
+def _input_series(case: Case, topology: Topology) -> Iterator[dict[str, str]]:
+    def scrape(name: str, values: Values, *, since: int = 0, until: int = case.minute) -> dict[str, str]:
+        minutes = range(0, case.minute + 1, case.scrape_interval_minutes)
+        samples = [_sample_at(values, minute) if since <= minute <= until else None for minute in minutes]
+        return {"series": name, "values": _format_samples(samples)}
 
-
-def _labelled(name: str, pod: str) -> str:
-    metric, labels = re.fullmatch(r"(\w+)(?:\{(.*)\})?", name, flags=re.DOTALL).groups()
-    own = f'pod="etcd-dr-{pod}",instance="10.0.0.{ord(pod)}:9379",job="etcd-dr"'
-    return f"{metric}{{{', '.join(filter(None, (labels, own)))}}}"
-
-
-def _notation(case: Case, values: Values, *, since: int, until: int) -> str:
-    """Return samples in promtool's short form: `1x3` is four samples of 1, `_x3` is three that are missing."""
-    minutes = range(0, case.minute + 1, case.step)
-    samples = [_at(values, minute) if since <= minute <= until else None for minute in minutes]
-    runs = [(value, len(list(run))) for value, run in groupby(samples)]
-    words = []
-    was_there = False
-    for value, count in runs:
-        if value is not None:
-            words.append(f"{value:.17g}x{count - 1}")
-        elif was_there:
-            words.append("stale" if count == 1 else f"stale _x{count - 1}")
+    for name, values in case.series.items():
+        if "pod=" in name:
+            yield scrape(name, values)
+        elif topology is Topology.ONE_POD:
+            yield scrape(_with_target_labels(name, "a"), values)
+        elif topology is Topology.TWO_REPLICAS:
+            yield scrape(_with_target_labels(name, "a"), values)
+            yield scrape(_with_target_labels(name, "b"), 0 if _is_counter(name) else values)
         else:
-            words.append(f"_x{count}")
-        was_there = value is not None
-    return " ".join(words)
+            yield scrape(_with_target_labels(name, "a"), values, until=case.minute // 2)
+            yield scrape(_with_target_labels(name, "b"), values, since=case.minute // 2)
 
 
-def _at(values: Values, minute: int) -> Value:
+def _is_counter(name: str) -> bool:
+    return "_total" in name
+
+
+def _with_target_labels(name: str, pod: str) -> str:
+    metric, labels = re.fullmatch(r"(\w+)(?:\{(.*)\})?", name, flags=re.DOTALL).groups()
+    target_labels = f'pod="etcd-dr-{pod}",instance="10.0.0.{ord(pod)}:9379",job="etcd-dr"'
+    return f"{metric}{{{', '.join(filter(None, (labels, target_labels)))}}}"
+
+
+def _format_samples(samples: Sequence[Sample]) -> str:
+    """Return promtool's expanding notation, in which `1x3` is four samples of 1 and `_x3` is three missing samples."""
+    terms = []
+    for value, run in groupby(samples):
+        count = len(list(run))
+        if value is not None:
+            terms.append(f"{value:.17g}x{count - 1}")
+        elif terms:  # Prometheus writes a staleness marker when a series disappears.
+            terms.append("stale" if count == 1 else f"stale _x{count - 1}")
+        else:
+            terms.append(f"_x{count}")
+    return " ".join(terms)
+
+
+def _sample_at(values: Values, minute: int) -> Sample:
     return values if isinstance(values, (int, float)) else values.at(minute)

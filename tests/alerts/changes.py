@@ -1,62 +1,107 @@
-"""Cases of the group etcd-dr.changes. The log may be three minutes behind."""
+"""Cases for the rule group etcd-dr.changes, with a lag limit of three minutes."""
 
 from __future__ import annotations
 
-from functools import partial
+from alerts.case import Case, Firing, FromMinute, Increasing, in_pod, series
+from alerts.snapshots import STORE_LABELS
 
-from alerts.case import Case, Fired, Growing, steps
-from alerts.snapshots import PLACE
-
-_PLACE = 'cluster="prod", store="main"'
-ENABLED = f"etcd_dr_changes_enabled{{{_PLACE}}}"
-RECORDING = f"etcd_dr_changes_recording{{{_PLACE}}}"
-UNTIL = f"etcd_dr_changes_covered_until_timestamp_seconds{{{_PLACE}}}"
-LIMIT = f"etcd_dr_changes_behind_limit_seconds{{{_PLACE}}}"
-GAP = f"etcd_dr_changes_gap_seconds{{{_PLACE}}}"
-GAP_ENDED = f"etcd_dr_changes_gap_ended_timestamp_seconds{{{_PLACE}}}"
-AGREE = f"etcd_dr_changes_agree{{{_PLACE}}}"
-ONE_OF_TWO = {f'etcd_dr_changes_recording{{{_PLACE}, pod="{pod}"}}': pod == "a" for pod in "ab"}
-
-STOPPED, BEHIND = partial(Case, "EtcdDRChangesStopped"), partial(Case, "EtcdDRChangesBehind")
-HAS_GAP, DISAGREE = partial(Case, "EtcdDRChangesGap"), partial(Case, "EtcdDRChangesDisagree")
+ENABLED = series("changes_enabled", **STORE_LABELS)
+RECORDING = series("changes_recording", **STORE_LABELS)
+COVERED_UNTIL = series("changes_covered_until_timestamp_seconds", **STORE_LABELS)
+LAG_LIMIT = series("changes_behind_limit_seconds", **STORE_LABELS)
+GAP = series("changes_gap_seconds", **STORE_LABELS)
+GAP_ENDED = series("changes_gap_ended_timestamp_seconds", **STORE_LABELS)
+MATCHES_SNAPSHOT = series("changes_agree", **STORE_LABELS)
+ONE_REPLICA_RECORDING = {in_pod("a", RECORDING): 1, in_pod("b", RECORDING): 0}
 
 
-def fires(summary: str, description: str) -> tuple[Fired]:
-    return (Fired(f"{summary} {description}", PLACE),)
+def firing(summary: str, description: str) -> Firing:
+    return Firing(STORE_LABELS, text=f"{summary} {description}")
 
 
-NOT_RECORDED = fires(
+STOPPED_ALERT = firing(
     "Changes to etcd cluster prod are not being recorded.",
     "No replica is writing the change log of cluster prod to store main. A restore would lose the writes since the "
     "last snapshot.",
 )
-IS_BEHIND = fires(
+LAG_ALERT = firing(
     "Change log of etcd cluster prod is lagging.",
     "The change log of cluster prod in store main is 9m 59s behind. Newer changes are either buffered on the "
     "operator's disk or not recorded.",
 )
-IS_GAP = fires(
+GAP_ALERT = firing(
     "Change log of etcd cluster prod has a gap.",
     "The change log of cluster prod has a gap of 8m 0s. For that period, snapshots are the only restore points.",
 )
-DIFFERS = fires(
+MISMATCH_ALERT = firing(
     "Change log of etcd cluster prod does not match the newest snapshot.",
     "Part of the change log of cluster prod in store main differs from the newest snapshot and will not be used for "
     "recovery. The snapshot's verification results are not affected.",
 )
-CHANGES = (
-    STOPPED("nobody records", 6, {ENABLED: 1, RECORDING: 0}, NOT_RECORDED),
-    STOPPED("a change of hands", 4, {ENABLED: 1, RECORDING: 0}),
-    STOPPED("the store has refused the log from the beginning", 6, {ENABLED: 1, RECORDING: 1, UNTIL: 0}, NOT_RECORDED),
-    STOPPED("one of two replicas does it", 60, {ENABLED: 1, **ONE_OF_TWO}),
-    STOPPED("it was turned off, and its log is still there", 60, {ENABLED: 0, RECORDING: 0}),
-    BEHIND("the store has taken nothing for ten minutes", 10, {RECORDING: 1, UNTIL: 1, LIMIT: 180}, IS_BEHIND),
-    BEHIND("it follows", 60, {RECORDING: 1, UNTIL: Growing(60), LIMIT: 180}),
-    BEHIND("it caught up", 30, {RECORDING: 1, UNTIL: steps((0, 1), (29, 1740)), LIMIT: 180}),
-    BEHIND("nobody records, which has an alert of its own", 60, {RECORDING: 0, UNTIL: 1, LIMIT: 180}),
-    BEHIND("nothing is recorded yet", 60, {RECORDING: 1, UNTIL: 0, LIMIT: 180}),
-    HAS_GAP("one that ended half an hour ago", 40, {GAP: 480, GAP_ENDED: 600}, IS_GAP),
-    HAS_GAP("an old one", 80, {GAP: 480, GAP_ENDED: 600}),
-    DISAGREE("records differ", 1, {AGREE: 0}, DIFFERS),
-    DISAGREE("they are equal", 60, {AGREE: 1}),
-)
+
+CASES = [
+    Case(
+        "EtcdDRChangesStopped",
+        "no replica is recording",
+        minute=6,
+        series={ENABLED: 1, RECORDING: 0},
+        expected=STOPPED_ALERT,
+    ),
+    Case("EtcdDRChangesStopped", "short leader change", minute=4, series={ENABLED: 1, RECORDING: 0}),
+    Case(
+        "EtcdDRChangesStopped",
+        "store has never accepted a segment",
+        minute=6,
+        series={ENABLED: 1, RECORDING: 1, COVERED_UNTIL: 0},
+        expected=STOPPED_ALERT,
+    ),
+    Case(
+        "EtcdDRChangesStopped",
+        "one of two replicas is recording",
+        minute=60,
+        series={ENABLED: 1, **ONE_REPLICA_RECORDING},
+    ),
+    Case(
+        "EtcdDRChangesStopped",
+        "recording is disabled, but the change log remains",
+        minute=60,
+        series={ENABLED: 0, RECORDING: 0},
+    ),
+    Case(
+        "EtcdDRChangesBehind",
+        "no upload for ten minutes",
+        minute=10,
+        series={RECORDING: 1, COVERED_UNTIL: 1, LAG_LIMIT: 180},
+        expected=LAG_ALERT,
+    ),
+    Case(
+        "EtcdDRChangesBehind",
+        "up to date",
+        minute=60,
+        series={RECORDING: 1, COVERED_UNTIL: Increasing(per_minute=60), LAG_LIMIT: 180},
+    ),
+    Case(
+        "EtcdDRChangesBehind",
+        "caught up",
+        minute=30,
+        series={RECORDING: 1, COVERED_UNTIL: FromMinute({0: 1, 29: 1740}), LAG_LIMIT: 180},
+    ),
+    Case(
+        "EtcdDRChangesBehind",
+        "stopped recording has its own alert",
+        minute=60,
+        series={RECORDING: 0, COVERED_UNTIL: 1, LAG_LIMIT: 180},
+    ),
+    Case(
+        "EtcdDRChangesBehind",
+        "nothing is recorded yet",
+        minute=60,
+        series={RECORDING: 1, COVERED_UNTIL: 0, LAG_LIMIT: 180},
+    ),
+    Case(
+        "EtcdDRChangesGap", "gap ended 30 minutes ago", minute=40, series={GAP: 480, GAP_ENDED: 600}, expected=GAP_ALERT
+    ),
+    Case("EtcdDRChangesGap", "gap ended 70 minutes ago", minute=80, series={GAP: 480, GAP_ENDED: 600}),
+    Case("EtcdDRChangesDisagree", "records differ", minute=1, series={MATCHES_SNAPSHOT: 0}, expected=MISMATCH_ALERT),
+    Case("EtcdDRChangesDisagree", "records match", minute=60, series={MATCHES_SNAPSHOT: 1}),
+]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from alerts.case import Case, fires, in_pod, series, steps
+from alerts.case import Case, Firing, FromMinute, in_pod, series
 
 OFFSITE = {"cluster": "prod", "store": "offsite"}
 MAIN = {"cluster": "prod", "store": "main"}
@@ -10,25 +10,32 @@ LAG = series("copy_lag_seconds", **OFFSITE)
 FAILING = series("copy_failing", **OFFSITE)
 DAMAGED = series("copy_damaged_objects", **OFFSITE)
 
-COPIES = (
-    Case("EtcdDRCopyLagging", "an hour behind", 12, {LAG: 3600}, fires(OFFSITE, "1h 0m 0s")),
-    Case("EtcdDRCopyLagging", "within the limit", 20, {LAG: 1800}),
-    Case("EtcdDRCopyLagging", "a new store is still being filled", 8, {LAG: 86400}),
-    Case("EtcdDRCopyLagging", "only the standby is outdated", 20, {in_pod("a", LAG): 0, in_pod("b", LAG): 3600}),
+CASES = [
+    Case(
+        "EtcdDRCopyLagging", "an hour behind", minute=12, series={LAG: 3600}, expected=Firing(OFFSITE, value="1h 0m 0s")
+    ),
+    Case("EtcdDRCopyLagging", "within the limit", minute=20, series={LAG: 1800}),
+    Case("EtcdDRCopyLagging", "a new store is still being filled", minute=8, series={LAG: 86400}),
+    Case(
+        "EtcdDRCopyLagging",
+        "only the standby is outdated",
+        minute=20,
+        series={in_pod("a", LAG): 0, in_pod("b", LAG): 3600},
+    ),
     Case(
         "EtcdDRCopyFailing",
         "the leader cannot write",
-        32,
-        {in_pod("a", FAILING): 1, in_pod("b", FAILING): 0},
-        fires(OFFSITE),
+        minute=32,
+        series={in_pod("a", FAILING): 1, in_pod("b", FAILING): 0},
+        expected=Firing(OFFSITE),
     ),
-    Case("EtcdDRCopyFailing", "a short outage", 32, {FAILING: steps((0, 0), (10, 1))}),
+    Case("EtcdDRCopyFailing", "a short outage", minute=32, series={FAILING: FromMinute({0: 0, 10: 1})}),
     Case(
         "EtcdDRCopyFailing",
         "the main store has its own alert",
-        32,
-        {series("copy_failing", **MAIN): 1, series("store_probe_success", **MAIN): 0},
+        minute=32,
+        series={series("copy_failing", **MAIN): 1, series("store_probe_success", **MAIN): 0},
     ),
-    Case("EtcdDRCopyDamaged", "not repaired", 32, {DAMAGED: 2}, fires(OFFSITE, "2")),
-    Case("EtcdDRCopyDamaged", "repaired", 32, {DAMAGED: steps((0, 1), (5, 0))}),
-)
+    Case("EtcdDRCopyDamaged", "not repaired", minute=32, series={DAMAGED: 2}, expected=Firing(OFFSITE, value="2")),
+    Case("EtcdDRCopyDamaged", "repaired", minute=32, series={DAMAGED: FromMinute({0: 1, 5: 0})}),
+]

@@ -1,214 +1,399 @@
-"""Cases of the groups etcd-dr.members and etcd-dr.itself."""
+"""Cases for the rule groups etcd-dr.members and etcd-dr.itself."""
 
 from __future__ import annotations
 
-from functools import partial
+from alerts.case import Case, Firing, FromMinute, Increasing, in_pod, series, state_set
 
-from alerts.case import Growing, Table, Values, fires, in_pod, one_of, series, steps
-
-CLUSTER, M2 = {"cluster": "prod"}, {"cluster": "prod", "member": "m2"}
-WHOSE = {"cluster": "prod", "role": "server", "source": "https://10.0.0.1:2379", "subject": "CN=m1"}
-of_cluster = partial(series, **CLUSTER)
-VOTERS, ROUND, LEADS = map(of_cluster, ("voters", "health_round_timestamp_seconds", "leader"))
-BUILD, FAILED = series("build_info", version="1"), series("notifications_total", receiver="oncall", result="failed")
-verdict = partial(
-    one_of, "quorum_verdict", "verdict", "held held-without-tolerance lost-may-return cannot-tell", **CLUSTER
-)
-mode = partial(one_of, "leadership_mode", "mode", "sole leases survival")
+CLUSTER = {"cluster": "prod"}
+M2 = {"cluster": "prod", "member": "m2"}
+CERTIFICATE = {"cluster": "prod", "role": "server", "source": "https://10.0.0.1:2379", "subject": "CN=m1"}
+VOTERS = series("voters", **CLUSTER)
+LAST_HEALTH_CHECK = series("health_round_timestamp_seconds", **CLUSTER)
+IS_LEADER = series("leader", **CLUSTER)
+BUILD_INFO = series("build_info", version="1")
+FAILED_NOTIFICATIONS = series("notifications_total", receiver="oncall", result="failed")
 
 
-def of_member(name: str, member: str = "m2", **more: str) -> str:
-    return of_cluster(name, member=member, **more)
+def cluster_series(name: str, **labels: str) -> str:
+    return series(name, **CLUSTER, **labels)
+
+
+def member_series(name: str, member: str = "m2", **labels: str) -> str:
+    return cluster_series(name, member=member, **labels)
+
+
+def verdict(current: str, **labels: str) -> dict[str, float]:
+    states = ["held", "held-without-tolerance", "lost-may-return", "cannot-tell"]
+    return state_set("quorum_verdict", "verdict", states, current, **CLUSTER, **labels)
+
+
+def leadership_mode(current: str) -> dict[str, float]:
+    return state_set("leadership_mode", "mode", ["sole", "leases", "survival"], current)
 
 
 def finding(code: str, severity: str, member: str = "m2") -> str:
-    return of_member("finding", member, code=code, severity=severity)
+    return member_series("finding", member, code=code, severity=severity)
 
 
-def ends(days: float, *, of: float = 365) -> dict[str, float]:
+def certificate(*, days_left: float, lifetime_days: float = 365) -> dict[str, float]:
     return {
-        series("cert_not_after_seconds", **WHOSE): days * 86_400,
-        series("cert_lifetime_seconds", **WHOSE): of * 86_400,
+        series("cert_not_after_seconds", **CERTIFICATE): days_left * 86_400,
+        series("cert_lifetime_seconds", **CERTIFICATE): lifetime_days * 86_400,
     }
 
 
-def failing(task: str) -> str:
-    return of_cluster("job_failing", task=task)
+def job_failing(task: str) -> str:
+    return cluster_series("job_failing", task=task)
 
 
-def leads(pod: str, value: Values) -> dict[str, Values]:
-    return {in_pod(pod, LEADS): value}
-
-
-MEMBERS: Table = {
-    "QuorumLost": {
-        "lost for a minute": (2, verdict("lost-may-return"), fires(CLUSTER)),
-        "nobody answers": (2, verdict("cannot-tell"), fires(CLUSTER)),
-        "the verdict changes its word meanwhile": (
-            3,
-            {
-                of_cluster("quorum_verdict", verdict="lost-may-return"): steps((0, 1), (2, 0)),
-                of_cluster("quorum_verdict", verdict="cannot-tell"): steps((0, 0), (2, 1)),
-                of_cluster("quorum_verdict", verdict="held"): 0,
-            },
-            fires(CLUSTER),
-        ),
-        "held": (10, verdict("held")),
-        "held without tolerance": (10, verdict("held-without-tolerance")),
-        "one replica is cut off, the other has proof": (
-            10,
-            {**verdict("cannot-tell", pod="a"), **verdict("held", pod="b")},
-        ),
-    },
-    "NoFaultTolerance": {
-        "ten minutes with one of three down": (11, {**verdict("held-without-tolerance"), VOTERS: 3}, fires(CLUSTER)),
-        "a restart": (9, {**verdict("held-without-tolerance"), VOTERS: 3}),
-        "a cluster of one": (60, {**verdict("held-without-tolerance"), VOTERS: 1}),
-        "all are there": (60, {**verdict("held"), VOTERS: 3}),
-        "one replica does not see them all": (
-            60,
-            {**verdict("held-without-tolerance", pod="a"), **verdict("held", pod="b"), VOTERS: 3},
-        ),
-    },
-    "MemberDown": {
-        "ten minutes": (
-            11,
-            {of_member("member_up", "m1", role="leader"): 1, of_member("member_up", role="voter"): 0},
-            fires(M2),
-        ),
-        "a restart": (20, {of_member("member_up", role="voter"): steps((0, 1), (5, 0), (12, 1))}),
-        "it changed its role": (
-            30,
-            {
-                of_member("member_up", role="follower"): steps((0, 1), (10, None)),
-                of_member("member_up", role="leader"): steps((0, None), (10, 1)),
-            },
-        ),
-    },
-    "LearnerStuck": {
-        "stuck": (6, {finding("member.learner_stuck", "warning"): 1}, fires(M2)),
-        "a learner on its way": (30, {finding("member.learner", "info"): 1}),
-    },
-    "RevisionLag": {
-        "m2 is far behind": (
-            6,
-            {of_member("member_revision", "m1"): 50_000, of_member("member_revision"): 30_000},
-            fires(M2, "20000"),
-        ),
-        "two replicas looked at different times": (
-            30,
-            {
-                of_member("member_revision", "m1", pod="a"): 50_000,
-                of_member("member_revision", "m2", pod="a"): 50_000,
-                of_member("member_revision", "m1", pod="b"): 30_000,
-                of_member("member_revision", "m2", pod="b"): 30_000,
-            },
-        ),
-        "close": (30, {of_member("member_revision", "m1"): 500, of_member("member_revision"): 400}),
-    },
-    "MembersDiverged": {
-        "two hashes": (1, {finding("members.diverged", "critical", ""): 1}, fires(CLUSTER)),
-        "seen in one round only": (30, {finding("members.diverged", "warning", ""): 1}),
-    },
-    "AlarmActive": {
-        "NOSPACE": (1, {of_member("alarm", type="NOSPACE"): 1}, fires(M2, type="NOSPACE")),
-        "disarmed": (10, {of_member("alarm", type="NOSPACE"): steps((0, 1), (5, None))}),
-    },
-    "DatabaseNearQuota": {
-        "nine tenths": (
-            11,
-            {of_member("member_db_size_bytes"): 1.8e9, of_member("member_db_quota_bytes"): 2e9},
-            fires(M2, "90%"),
-        ),
-        "half": (60, {of_member("member_db_size_bytes"): 1e9, of_member("member_db_quota_bytes"): 2e9}),
-        "the quota is not known": (60, {of_member("member_db_size_bytes"): 1e12}),
-    },
-    "CertificateExpiry": {
-        "twenty days": (60, ends(20), fires(WHOSE, "19d 23h 0m 0s")),
-        "a year": (120, ends(365)),
-        "one of ten days, with half of them to come": (120, ends(5, of=10)),
-    },
-    "CertificateExpiryCritical": {
-        "three days": (60, ends(3), fires(WHOSE, "2d 23h 0m 0s")),
-        "twenty days": (120, ends(20)),
-        "one of a day, with half of it to come": (120, ends(0.5, of=1)),
-    },
-    "FindingCritical": {
-        "a clock that is far off": (6, {finding("clock.skew", "critical"): 1}, fires(M2, code="clock.skew")),
-        "one of the cluster as a whole": (
-            6,
-            {finding("store.marker_damaged", "critical", ""): 1},
-            fires(CLUSTER, code="store.marker_damaged"),
-        ),
-        "a downgrade was left open on 3.5, and no member would start again": (
-            6,
-            {finding("etcd.downgrade_open", "critical", ""): 1},
-            fires(CLUSTER, code="etcd.downgrade_open"),
-        ),
-        "an alert of its own tells it": (60, {finding("alarm.nospace", "critical"): 1}),
-        "so is mass deletion": (60, {finding("data.mass_deletion", "critical", ""): 1}),
-        "a warning": (60, {finding("clock.skew", "warning"): 1}),
-    },
-    "FindingWarning": {
-        "half an hour": (31, {finding("disk.slow_fsync", "warning"): 1}, fires(M2, code="disk.slow_fsync")),
-        "a short while": (20, {finding("disk.slow_fsync", "warning"): 1}),
-        "an alert of its own tells it": (60, {finding("member.unreachable", "warning"): 1}),
-        "so is the log of changes": (60, {finding("changes.stopped", "warning", ""): 1}),
-        "so are objectives": (60, {finding("objective.rpo_at_risk", "warning", ""): 1}),
-        "a schedule that is too slow has none": (
-            31,
-            {finding("objective.schedule_too_slow", "warning", ""): 1},
-            fires(CLUSTER, code="objective.schedule_too_slow"),
-        ),
-        "only an upgrade would bring it out": (
-            60,
-            {
-                finding("members.removed_in_database", "warning", ""): 1,
-                finding("members.learner_in_database", "warning", ""): 1,
-            },
-        ),
-        "a downgrade is open on 3.6, where a restart does no harm": (
-            60,
-            {finding("etcd.downgrade_open", "warning", ""): 1},
-        ),
-        "worth reading only": (60, {finding("disk.slow_fsync", "info"): 1}),
-    },
-    "MetricsAbsent": {
-        "nothing was ever scraped": (20, {}, fires({})),
-        "gone for a quarter of an hour": (50, {BUILD: steps((0, 1), (30, None))}, fires({})),
-        "Prometheus has just begun": (3, {}),
-        "a restart": (40, {BUILD: steps((0, 1), (30, None))}),
-        "there": (60, {BUILD: 1}),
-    },
-    "WatchStale": {
-        "the last round is a quarter of an hour old": (20, {ROUND: 300}, fires(CLUSTER, "15m 0s")),
-        "the first look after a sleep": (20, {ROUND: steps((0, None), (20, 60))}),
-        "rounds go on": (20, {ROUND: 1100}),
-        "one of two replicas makes them": (20, {in_pod("a", ROUND): 0, in_pod("b", ROUND): 1190}),
-    },
-    "NoLeader": {
-        "ten minutes": (11, {**leads("a", 0), **leads("b", 0)}, fires(CLUSTER)),
-        "one of two leads": (60, {**leads("a", 0), **leads("b", 1)}),
-        "a hand-over": (60, {**leads("a", steps((0, 1), (30, 0))), **leads("b", steps((0, 0), (35, 1)))}),
-        "in survival mode nobody leads": (60, {**leads("a", 0), **mode("survival")}),
-    },
-    "SeveralLeaders": {
-        "two processes without leases": (16, {**leads("a", 1), **leads("b", 1)}, fires(CLUSTER, "2")),
-        "one leads": (60, {**leads("a", 1), **leads("b", 0)}),
-    },
-    "SurvivalMode": {
-        "ten minutes": (11, mode("survival"), fires({}, mode="survival")),
-        "leases": (60, mode("leases")),
-        "one process only": (60, mode("sole")),
-    },
-    "JobFailing": {
-        "verification fails": (16, {failing("verification"): 1, LEADS: 1}, fires(CLUSTER, task="verification")),
-        "snapshots have an alert of their own": (60, {failing("snapshot"): 1, LEADS: 1}),
-        "goes well": (60, {failing("retention"): 0, LEADS: 1}),
-        "it failed where another replica leads now": (60, {failing("retention"): 1, LEADS: 0}),
-    },
-    "NotificationsFailing": {
-        "some fail": (60, {FAILED: Growing(0.1)}, fires({}, "3", receiver="oncall")),
-        "none fails": (60, {FAILED: 4}),
-    },
-}
+CASES = [
+    Case(
+        "EtcdDRQuorumLost", "lost for a minute", minute=2, series=verdict("lost-may-return"), expected=Firing(CLUSTER)
+    ),
+    Case("EtcdDRQuorumLost", "no member responds", minute=2, series=verdict("cannot-tell"), expected=Firing(CLUSTER)),
+    Case(
+        "EtcdDRQuorumLost",
+        "verdict changes during the outage",
+        minute=3,
+        series={
+            cluster_series("quorum_verdict", verdict="lost-may-return"): FromMinute({0: 1, 2: 0}),
+            cluster_series("quorum_verdict", verdict="cannot-tell"): FromMinute({0: 0, 2: 1}),
+            cluster_series("quorum_verdict", verdict="held"): 0,
+        },
+        expected=Firing(CLUSTER),
+    ),
+    Case("EtcdDRQuorumLost", "has quorum", minute=10, series=verdict("held")),
+    Case("EtcdDRQuorumLost", "has quorum without fault tolerance", minute=10, series=verdict("held-without-tolerance")),
+    Case(
+        "EtcdDRQuorumLost",
+        "one replica is partitioned, and the other sees quorum",
+        minute=10,
+        series={**verdict("cannot-tell", pod="a"), **verdict("held", pod="b")},
+    ),
+    Case(
+        "EtcdDRNoFaultTolerance",
+        "one of three members is down for ten minutes",
+        minute=11,
+        series={**verdict("held-without-tolerance"), VOTERS: 3},
+        expected=Firing(CLUSTER),
+    ),
+    Case("EtcdDRNoFaultTolerance", "short restart", minute=9, series={**verdict("held-without-tolerance"), VOTERS: 3}),
+    Case(
+        "EtcdDRNoFaultTolerance",
+        "single-member cluster",
+        minute=60,
+        series={**verdict("held-without-tolerance"), VOTERS: 1},
+    ),
+    Case("EtcdDRNoFaultTolerance", "all members are up", minute=60, series={**verdict("held"), VOTERS: 3}),
+    Case(
+        "EtcdDRNoFaultTolerance",
+        "only one replica cannot reach a member",
+        minute=60,
+        series={**verdict("held-without-tolerance", pod="a"), **verdict("held", pod="b"), VOTERS: 3},
+    ),
+    Case(
+        "EtcdDRMemberDown",
+        "down for ten minutes",
+        minute=11,
+        series={member_series("member_up", "m1", role="leader"): 1, member_series("member_up", role="voter"): 0},
+        expected=Firing(M2),
+    ),
+    Case(
+        "EtcdDRMemberDown",
+        "short restart",
+        minute=20,
+        series={member_series("member_up", role="voter"): FromMinute({0: 1, 5: 0, 12: 1})},
+    ),
+    Case(
+        "EtcdDRMemberDown",
+        "role change",
+        minute=30,
+        series={
+            member_series("member_up", role="follower"): FromMinute({0: 1, 10: None}),
+            member_series("member_up", role="leader"): FromMinute({0: None, 10: 1}),
+        },
+    ),
+    Case(
+        "EtcdDRLearnerStuck",
+        "stuck",
+        minute=6,
+        series={finding("member.learner_stuck", "warning"): 1},
+        expected=Firing(M2),
+    ),
+    Case("EtcdDRLearnerStuck", "learner is catching up", minute=30, series={finding("member.learner", "info"): 1}),
+    Case(
+        "EtcdDRRevisionLag",
+        "m2 lags by 20,000 revisions",
+        minute=6,
+        series={member_series("member_revision", "m1"): 50_000, member_series("member_revision"): 30_000},
+        expected=Firing(M2, value="20000"),
+    ),
+    Case(
+        "EtcdDRRevisionLag",
+        "replicas checked at different times",
+        minute=30,
+        series={
+            member_series("member_revision", "m1", pod="a"): 50_000,
+            member_series("member_revision", "m2", pod="a"): 50_000,
+            member_series("member_revision", "m1", pod="b"): 30_000,
+            member_series("member_revision", "m2", pod="b"): 30_000,
+        },
+    ),
+    Case(
+        "EtcdDRRevisionLag",
+        "small lag",
+        minute=30,
+        series={member_series("member_revision", "m1"): 500, member_series("member_revision"): 400},
+    ),
+    Case(
+        "EtcdDRMembersDiverged",
+        "hashes differ",
+        minute=1,
+        series={finding("members.diverged", "critical", member=""): 1},
+        expected=Firing(CLUSTER),
+    ),
+    Case(
+        "EtcdDRMembersDiverged",
+        "mismatch in only one health check",
+        minute=30,
+        series={finding("members.diverged", "warning", member=""): 1},
+    ),
+    Case(
+        "EtcdDRAlarmActive",
+        "NOSPACE",
+        minute=1,
+        series={member_series("alarm", type="NOSPACE"): 1},
+        expected=Firing(M2 | {"type": "NOSPACE"}),
+    ),
+    Case(
+        "EtcdDRAlarmActive",
+        "disarmed",
+        minute=10,
+        series={member_series("alarm", type="NOSPACE"): FromMinute({0: 1, 5: None})},
+    ),
+    Case(
+        "EtcdDRDatabaseNearQuota",
+        "90% of the quota",
+        minute=11,
+        series={member_series("member_db_size_bytes"): 1.8e9, member_series("member_db_quota_bytes"): 2e9},
+        expected=Firing(M2, value="90%"),
+    ),
+    Case(
+        "EtcdDRDatabaseNearQuota",
+        "50% of the quota",
+        minute=60,
+        series={member_series("member_db_size_bytes"): 1e9, member_series("member_db_quota_bytes"): 2e9},
+    ),
+    Case("EtcdDRDatabaseNearQuota", "unknown quota", minute=60, series={member_series("member_db_size_bytes"): 1e12}),
+    Case(
+        "EtcdDRCertificateExpiry",
+        "expires in 20 days",
+        minute=60,
+        series=certificate(days_left=20),
+        expected=Firing(CERTIFICATE, value="19d 23h 0m 0s"),
+    ),
+    Case("EtcdDRCertificateExpiry", "expires in a year", minute=120, series=certificate(days_left=365)),
+    Case(
+        "EtcdDRCertificateExpiry",
+        "ten-day certificate at half of its lifetime",
+        minute=120,
+        series=certificate(days_left=5, lifetime_days=10),
+    ),
+    Case(
+        "EtcdDRCertificateExpiryCritical",
+        "expires in three days",
+        minute=60,
+        series=certificate(days_left=3),
+        expected=Firing(CERTIFICATE, value="2d 23h 0m 0s"),
+    ),
+    Case("EtcdDRCertificateExpiryCritical", "expires in 20 days", minute=120, series=certificate(days_left=20)),
+    Case(
+        "EtcdDRCertificateExpiryCritical",
+        "one-day certificate at half of its lifetime",
+        minute=120,
+        series=certificate(days_left=0.5, lifetime_days=1),
+    ),
+    Case(
+        "EtcdDRFindingCritical",
+        "large clock skew",
+        minute=6,
+        series={finding("clock.skew", "critical"): 1},
+        expected=Firing(M2 | {"code": "clock.skew"}),
+    ),
+    Case(
+        "EtcdDRFindingCritical",
+        "cluster-wide finding",
+        minute=6,
+        series={finding("store.marker_damaged", "critical", member=""): 1},
+        expected=Firing(CLUSTER | {"code": "store.marker_damaged"}),
+    ),
+    Case(
+        "EtcdDRFindingCritical",
+        "unfinished downgrade on 3.5 prevents member restarts",
+        minute=6,
+        series={finding("etcd.downgrade_open", "critical", member=""): 1},
+        expected=Firing(CLUSTER | {"code": "etcd.downgrade_open"}),
+    ),
+    Case(
+        "EtcdDRFindingCritical",
+        "NOSPACE has its own alert",
+        minute=60,
+        series={finding("alarm.nospace", "critical"): 1},
+    ),
+    Case(
+        "EtcdDRFindingCritical",
+        "mass deletion has its own alert",
+        minute=60,
+        series={finding("data.mass_deletion", "critical", member=""): 1},
+    ),
+    Case("EtcdDRFindingCritical", "only a warning", minute=60, series={finding("clock.skew", "warning"): 1}),
+    Case(
+        "EtcdDRFindingWarning",
+        "open for 31 minutes",
+        minute=31,
+        series={finding("disk.slow_fsync", "warning"): 1},
+        expected=Firing(M2 | {"code": "disk.slow_fsync"}),
+    ),
+    Case("EtcdDRFindingWarning", "open for 20 minutes", minute=20, series={finding("disk.slow_fsync", "warning"): 1}),
+    Case(
+        "EtcdDRFindingWarning",
+        "unreachable members have their own alert",
+        minute=60,
+        series={finding("member.unreachable", "warning"): 1},
+    ),
+    Case(
+        "EtcdDRFindingWarning",
+        "change log has its own alerts",
+        minute=60,
+        series={finding("changes.stopped", "warning", member=""): 1},
+    ),
+    Case(
+        "EtcdDRFindingWarning",
+        "objectives have their own alerts",
+        minute=60,
+        series={finding("objective.rpo_at_risk", "warning", member=""): 1},
+    ),
+    Case(
+        "EtcdDRFindingWarning",
+        "slow schedule has no alert of its own",
+        minute=31,
+        series={finding("objective.schedule_too_slow", "warning", member=""): 1},
+        expected=Firing(CLUSTER | {"code": "objective.schedule_too_slow"}),
+    ),
+    Case(
+        "EtcdDRFindingWarning",
+        "findings that affect only an upgrade",
+        minute=60,
+        series={
+            finding("members.removed_in_database", "warning", member=""): 1,
+            finding("members.learner_in_database", "warning", member=""): 1,
+        },
+    ),
+    Case(
+        "EtcdDRFindingWarning",
+        "unfinished downgrade on 3.6 does not affect restarts",
+        minute=60,
+        series={finding("etcd.downgrade_open", "warning", member=""): 1},
+    ),
+    Case("EtcdDRFindingWarning", "informational finding", minute=60, series={finding("disk.slow_fsync", "info"): 1}),
+    Case("EtcdDRMetricsAbsent", "never scraped", minute=20, series={}, expected=Firing({})),
+    Case(
+        "EtcdDRMetricsAbsent",
+        "absent for 20 minutes",
+        minute=50,
+        series={BUILD_INFO: FromMinute({0: 1, 30: None})},
+        expected=Firing({}),
+    ),
+    Case("EtcdDRMetricsAbsent", "Prometheus has just started", minute=3, series={}),
+    Case("EtcdDRMetricsAbsent", "short restart", minute=40, series={BUILD_INFO: FromMinute({0: 1, 30: None})}),
+    Case("EtcdDRMetricsAbsent", "present", minute=60, series={BUILD_INFO: 1}),
+    Case(
+        "EtcdDRWatchStale",
+        "last health check was 15 minutes ago",
+        minute=20,
+        series={LAST_HEALTH_CHECK: 300},
+        expected=Firing(CLUSTER, value="15m 0s"),
+    ),
+    Case(
+        "EtcdDRWatchStale",
+        "first scrape after a suspension",
+        minute=20,
+        series={LAST_HEALTH_CHECK: FromMinute({0: None, 20: 60})},
+    ),
+    Case("EtcdDRWatchStale", "recent health check", minute=20, series={LAST_HEALTH_CHECK: 1100}),
+    Case(
+        "EtcdDRWatchStale",
+        "one of two replicas runs health checks",
+        minute=20,
+        series={in_pod("a", LAST_HEALTH_CHECK): 0, in_pod("b", LAST_HEALTH_CHECK): 1190},
+    ),
+    Case(
+        "EtcdDRNoLeader",
+        "no leader for ten minutes",
+        minute=11,
+        series={in_pod("a", IS_LEADER): 0, in_pod("b", IS_LEADER): 0},
+        expected=Firing(CLUSTER),
+    ),
+    Case(
+        "EtcdDRNoLeader",
+        "one of two replicas is the leader",
+        minute=60,
+        series={in_pod("a", IS_LEADER): 0, in_pod("b", IS_LEADER): 1},
+    ),
+    Case(
+        "EtcdDRNoLeader",
+        "leader change",
+        minute=60,
+        series={in_pod("a", IS_LEADER): FromMinute({0: 1, 30: 0}), in_pod("b", IS_LEADER): FromMinute({0: 0, 35: 1})},
+    ),
+    Case(
+        "EtcdDRNoLeader",
+        "survival mode has no leader",
+        minute=60,
+        series={in_pod("a", IS_LEADER): 0, **leadership_mode("survival")},
+    ),
+    Case(
+        "EtcdDRSeveralLeaders",
+        "two processes without leases",
+        minute=16,
+        series={in_pod("a", IS_LEADER): 1, in_pod("b", IS_LEADER): 1},
+        expected=Firing(CLUSTER, value="2"),
+    ),
+    Case(
+        "EtcdDRSeveralLeaders", "one leader", minute=60, series={in_pod("a", IS_LEADER): 1, in_pod("b", IS_LEADER): 0}
+    ),
+    Case(
+        "EtcdDRSurvivalMode",
+        "active for ten minutes",
+        minute=11,
+        series=leadership_mode("survival"),
+        expected=Firing({"mode": "survival"}),
+    ),
+    Case("EtcdDRSurvivalMode", "leases are in use", minute=60, series=leadership_mode("leases")),
+    Case("EtcdDRSurvivalMode", "single process", minute=60, series=leadership_mode("sole")),
+    Case(
+        "EtcdDRJobFailing",
+        "verification fails",
+        minute=16,
+        series={job_failing("verification"): 1, IS_LEADER: 1},
+        expected=Firing(CLUSTER | {"task": "verification"}),
+    ),
+    Case(
+        "EtcdDRJobFailing",
+        "snapshots have their own alert",
+        minute=60,
+        series={job_failing("snapshot"): 1, IS_LEADER: 1},
+    ),
+    Case("EtcdDRJobFailing", "job succeeds", minute=60, series={job_failing("retention"): 0, IS_LEADER: 1}),
+    Case(
+        "EtcdDRJobFailing", "failure on a former leader", minute=60, series={job_failing("retention"): 1, IS_LEADER: 0}
+    ),
+    Case(
+        "EtcdDRNotificationsFailing",
+        "ongoing failures",
+        minute=60,
+        series={FAILED_NOTIFICATIONS: Increasing(per_minute=0.1)},
+        expected=Firing({"receiver": "oncall"}, value="3"),
+    ),
+    Case("EtcdDRNotificationsFailing", "no new failures", minute=60, series={FAILED_NOTIFICATIONS: 4}),
+]

@@ -1,221 +1,389 @@
-"""Cases of the groups etcd-dr.snapshots, etcd-dr.drills and etcd-dr.objectives: the schedule is hourly."""
+"""Cases for the rule groups etcd-dr.snapshots, etcd-dr.drills and etcd-dr.objectives."""
 
 from __future__ import annotations
 
-from alerts.case import DAY, Growing, Table, fires, in_pod, one_of, series, steps
+from alerts.case import DAY, Case, Firing, FromMinute, Increasing, in_pod, series, state_set
 
-PLACE = {"cluster": "prod", "store": "main"}
-RESTORABLE = series("newest_restorable_timestamp_seconds", **PLACE)
-INTERVAL = series("schedule_interval_seconds", **PLACE)
-ENABLED = series("schedule_enabled", **PLACE)
-POINTS = series("restorable_points", **PLACE)
-DAMAGED = series("catalog_corrupt_objects", **PLACE)
-VANISHED = series("snapshots_vanished", **PLACE)
-HASH = series("hashkv_match", **PLACE)
-KEYS = series("live_keys", **PLACE)
-PROBE = series("store_probe_success", **PLACE)
-FAILURES = series("snapshot_failures_in_a_row", **PLACE)
-DELETION = series("mass_deletion", **PLACE)
-RESULT = series("drill_last_result", **PLACE)
-PASSED_AT = series("drill_last_success_timestamp_seconds", **PLACE)
-MAX_AGE = series("drill_max_age_seconds", **PLACE)
-WOULD_BE_LOST = series("rpo_seconds", **PLACE)
-MAY_BE_LOST = series("rpo_objective_seconds", **PLACE)
-BUDGET = series("rpo_budget_left_ratio", **PLACE)
-REFUSED = series("retention_total", **PLACE, result="refused")
+STORE_LABELS = {"cluster": "prod", "store": "main"}
+NEWEST_RESTORABLE = series("newest_restorable_timestamp_seconds", **STORE_LABELS)
+INTERVAL = series("schedule_interval_seconds", **STORE_LABELS)
+ENABLED = series("schedule_enabled", **STORE_LABELS)
+RESTORE_POINTS = series("restorable_points", **STORE_LABELS)
+DAMAGED = series("catalog_corrupt_objects", **STORE_LABELS)
+VANISHED = series("snapshots_vanished", **STORE_LABELS)
+HASH_MATCHES = series("hashkv_match", **STORE_LABELS)
+KEYS = series("live_keys", **STORE_LABELS)
+STORE_REACHABLE = series("store_probe_success", **STORE_LABELS)
+FAILURES = series("snapshot_failures_in_a_row", **STORE_LABELS)
+DELETION = series("mass_deletion", **STORE_LABELS)
+DRILL_PASSED = series("drill_last_result", **STORE_LABELS)
+PASSED_AT = series("drill_last_success_timestamp_seconds", **STORE_LABELS)
+MAX_AGE = series("drill_max_age_seconds", **STORE_LABELS)
+POTENTIAL_LOSS = series("rpo_seconds", **STORE_LABELS)
+RPO = series("rpo_objective_seconds", **STORE_LABELS)
+BUDGET = series("rpo_budget_left_ratio", **STORE_LABELS)
+DENIED_DELETIONS = series("retention_total", **STORE_LABELS, result="refused")
 STALE_WARNING = series("finding", cluster="prod", code="snapshot.stale", severity="warning")
 STALE_INFO = series("finding", cluster="prod", code="snapshot.stale", severity="info")
 
 
-def levels(**counts: int) -> dict[str, float]:
-    return {series("snapshots", **PLACE, level=level): count for level, count in counts.items()}
+def snapshots_by_level(**counts: int) -> dict[str, float]:
+    return {series("snapshots", **STORE_LABELS, level=level): count for level, count in counts.items()}
 
 
 def unsigned(reason: str) -> str:
-    return series("snapshots_unsigned", **PLACE, reason=reason)
+    return series("snapshots_unsigned", **STORE_LABELS, reason=reason)
 
 
-def reason(code: str) -> str:
-    return series("recoverable_reason", **PLACE, code=code, weight="reservation")
+def recoverability_reason(code: str) -> str:
+    return series("recoverable_reason", **STORE_LABELS, code=code, weight="reservation")
 
 
-def answer(holds: str, **pod: str) -> dict[str, float]:
-    return one_of("recoverable", "answer", "yes yes-but unknown no", holds, **PLACE, **pod)
+def recoverable(current: str, **labels: str) -> dict[str, float]:
+    return state_set("recoverable", "answer", ["yes", "yes-but", "unknown", "no"], current, **STORE_LABELS, **labels)
 
 
-def status(objective: str, holds: str, **pod: str) -> dict[str, float]:
-    return one_of(
-        "objective_status", "status", "unset met at-risk broken unknown", holds, **PLACE, objective=objective, **pod
-    )
+def objective_status(objective: str, current: str, **labels: str) -> dict[str, float]:
+    states = ["unset", "met", "at-risk", "broken", "unknown"]
+    return state_set("objective_status", "status", states, current, **STORE_LABELS, objective=objective, **labels)
 
 
-SNAPSHOTS: Table = {
-    "SnapshotStale": {
-        "younger than 1.5 hours": (95, {RESTORABLE: 600, INTERVAL: 3600}),
-        "older than 1.5 hours for five minutes": (107, {RESTORABLE: 600, INTERVAL: 3600}, fires(PLACE, "1h 37m 0s")),
-        "the same age on a daily schedule": (107, {RESTORABLE: 600, INTERVAL: 86400}),
-        "no schedule, so nothing is late": (600, {RESTORABLE: 600}),
-        "old snapshot taken on demand": (107, {RESTORABLE: 600, STALE_INFO: 1}),
-        "old external backup with an unknown schedule": (
-            107,
-            {RESTORABLE: 600, STALE_WARNING: 1},
-            fires(PLACE, "1h 37m 0s"),
-        ),
-        "a known schedule takes precedence over the finding": (
-            107,
-            {RESTORABLE: 600, INTERVAL: 86400, STALE_WARNING: 1},
-        ),
-        "none is proven, which has an alert of its own": (600, {RESTORABLE: 0, INTERVAL: 3600}),
-        "taken at last": (200, {RESTORABLE: steps((0, 600), (195, 11700)), INTERVAL: 3600}),
-        "one replica has not read the store since": (
-            110,
-            {in_pod("a", RESTORABLE): 600, in_pod("b", RESTORABLE): steps((0, 600), (60, 3600)), INTERVAL: 3600},
-        ),
-    },
-    "SnapshotStaleCritical": {
-        "older than 1.5 intervals only": (150, {RESTORABLE: 600, INTERVAL: 3600}),
-        "older than three, and none came within a quarter of an hour": (
-            206,
-            {RESTORABLE: 600, INTERVAL: 3600},
-            fires(PLACE, "3h 16m 0s"),
-        ),
-        "after a pause, while the first snapshot may be on its way": (41, {RESTORABLE: 60, INTERVAL: 600}),
-        "none is proven": (600, {RESTORABLE: 0, INTERVAL: 3600}),
-    },
-    "SnapshotNeverSucceeded": {
-        "half an hour without any": (31, {RESTORABLE: 0, ENABLED: 1}, fires(PLACE)),
-        "the first one is under way": (29, {RESTORABLE: 0, ENABLED: 1}),
-        "on demand only": (600, {RESTORABLE: 0, ENABLED: 0}),
-        "there is one": (600, {RESTORABLE: 600, ENABLED: 1}),
-        "the store was never read": (600, {ENABLED: 1}),
-    },
-    "SnapshotFailing": {
-        "two runs failed": (20, {FAILURES: steps((0, 0), (5, 1), (10, 2))}, fires(PLACE, "2")),
-        "one failed, which is repeated soon": (20, {FAILURES: 1}),
-        "went well again": (20, {FAILURES: steps((0, 3), (19, 0))}),
-    },
-    "TooFewRestorePoints": {
-        "one of three is proven": (31, {POINTS: 1, **levels(consistent=1, none=2)}, fires(PLACE, "1")),
-        "a young store": (600, {POINTS: 1, **levels(consistent=1, none=0)}),
-        "enough": (600, {POINTS: 2, **levels(consistent=2, none=2)}),
-    },
-    "StoredObjectDamaged": {
-        "one is damaged": (1, {DAMAGED: 1}, fires(PLACE, "1")),
-        "none is": (60, {DAMAGED: 0}),
-    },
-    "SnapshotUnsigned": {
-        "some came without a signature, one is signed by another key": (
-            6,
-            {unsigned("missing"): 2, unsigned("untrusted"): 1, unsigned("older"): 7, unsigned("broken"): 0},
-            fires(PLACE, "3"),
-        ),
-        "all are from before": (60, {unsigned("missing"): 0, unsigned("older"): 7}),
-    },
-    "SnapshotVanished": {
-        "one did": (1, {VANISHED: 1}, fires(PLACE, "1")),
-        "none did": (60, {VANISHED: 0}),
-    },
-    "HashMismatch": {
-        "the hashes differ": (1, {HASH: 0}, fires(PLACE)),
-        "they are equal": (60, {HASH: 1}),
-        "nobody could be asked": (60, {POINTS: 1}),
-    },
-    "SnapshotSizeAnomaly": {
-        "nine keys of ten are gone": (
-            DAY + 120,
-            {KEYS: steps((0, 50_000), (DAY + 60, 5_000))},
-            fires(PLACE, "89.29%"),
-        ),
-        "steady": (DAY + 120, {KEYS: 50_000}),
-        "a small cluster": (DAY + 120, {KEYS: steps((0, 900), (DAY + 60, 90))}),
-        "a young one has no history to be judged by": (12 * 60, {KEYS: steps((0, 50_000), (11 * 60, 5_000))}),
-    },
-    "StoreUnreachable": {
-        "a quarter of an hour": (16, {PROBE: 0}, fires(PLACE)),
-        "from one of two replicas": (16, {in_pod("a", PROBE): 1, in_pod("b", PROBE): 0}, fires(PLACE)),
-        "a short while": (30, {PROBE: steps((0, 1), (10, 0), (20, 1))}),
-    },
-    "StoreUnreachableCritical": {
-        "two hours": (121, {PROBE: 0}, fires(PLACE)),
-        "one hour": (60, {PROBE: 0}),
-        "the other replica reads it": (300, {in_pod("a", PROBE): 1, in_pod("b", PROBE): 0}),
-    },
-    "RetentionBlocked": {
-        "refused all day": (DAY + 60, {REFUSED: Growing(0.1)}, fires(PLACE)),
-        "nothing is refused": (DAY + 60, {REFUSED: 7}),
-    },
-    "MassDeletion": {
-        "noticed": (1, {DELETION: 1}, fires(PLACE)),
-        "somebody said that it was meant": (30, {DELETION: steps((0, 1), (20, 0))}),
-    },
-    "CompanionsMissing": {
-        "asked for and not there": (31, {reason("companions.missing"): 1}, fires(PLACE)),
-        "nobody asked for them": (60, {reason("companions.not_kept"): 1}),
-    },
-    "NotRecoverable": {
-        "no": (31, {**answer("no"), ENABLED: 0}, fires(PLACE)),
-        "a schedule has an alert of its own": (60, {**answer("no"), ENABLED: 1}),
-        "yes, but": (60, answer("yes-but")),
-        "nobody can tell": (60, answer("unknown")),
-        "one replica has not read the store since": (60, {**answer("no", pod="a"), **answer("yes", pod="b")}),
-    },
-    "DrillFailed": {
-        "the last one failed": (1, {RESULT: 0}, fires(PLACE)),
-        "a later one passed": (30, {RESULT: steps((0, 0), (20, 1))}),
-        "nobody drilled": (30, {PASSED_AT: 0}),
-    },
-    "DrillStale": {
-        "older than it may be": (DAY + 80, {PASSED_AT: 600, MAX_AGE: 86_400}, fires(PLACE, "1d 1h 10m 0s")),
-        "young enough": (DAY, {PASSED_AT: 600, MAX_AGE: 2 * 86_400}),
-        "nobody said how old, and the last one is nine days ago": (
-            9 * DAY,
-            {PASSED_AT: 600},
-            fires(PLACE, "8d 23h 50m 0s"),
-        ),
-        "nobody said how old, three days": (3 * DAY, {PASSED_AT: 600}),
-        "none ever passed": (300, {PASSED_AT: 0, MAX_AGE: 3600}),
-    },
-    "DrillNever": {
-        "asked for since a day": (DAY + 20, {PASSED_AT: 0, MAX_AGE: 86_400}, fires(PLACE)),
-        "asked for since an hour": (60, {PASSED_AT: 0, MAX_AGE: 86_400}),
-        "nobody asks": (2 * DAY, {PASSED_AT: 0}),
-    },
-    "RPOExceeded": {
-        "older than may be lost, and none came within a quarter of an hour": (
-            16,
-            {WOULD_BE_LOST: 7500, MAY_BE_LOST: 7200},
-            fires(PLACE, "2h 5m 0s"),
-        ),
-        "after a weekend off, while the first snapshot may be on its way": (
-            12,
-            {WOULD_BE_LOST: 260_000, MAY_BE_LOST: 7200},
-        ),
-        "younger": (30, {WOULD_BE_LOST: 7100, MAY_BE_LOST: 7200}),
-        "no objective": (30, {WOULD_BE_LOST: 1e9}),
-        "one replica has not read the store since": (
-            30,
-            {in_pod("a", WOULD_BE_LOST): 7500, in_pod("b", WOULD_BE_LOST): 60, MAY_BE_LOST: 7200},
-        ),
-    },
-    "RPOAtRisk": {
-        "at risk": (11, status("rpo", "at-risk"), fires(PLACE)),
-        "only the replica that takes them knows that they fail": (
-            11,
-            {**status("rpo", "at-risk", pod="a"), **status("rpo", "met", pod="b")},
-            fires(PLACE),
-        ),
-        "met": (60, status("rpo", "met")),
-        "no objective": (60, status("rpo", "unset")),
-        "it is the other objective": (60, status("rto", "broken")),
-    },
-    "RPOBudgetSpent": {
-        "overdrawn": (31, {BUDGET: -0.5}, fires(PLACE, "-50%")),
-        "some is left": (60, {BUDGET: 0.2}),
-    },
-    "RTOAtRisk": {
-        "broken": (11, status("rto", "broken"), fires(PLACE)),
-        "at risk": (11, status("rto", "at-risk"), fires(PLACE)),
-        "met": (60, status("rto", "met")),
-        "nobody drilled": (60, status("rto", "unknown")),
-    },
-}
+CASES = [
+    Case("EtcdDRSnapshotStale", "newer than 1.5 hours", minute=95, series={NEWEST_RESTORABLE: 600, INTERVAL: 3600}),
+    Case(
+        "EtcdDRSnapshotStale",
+        "older than 1.5 hours for five minutes",
+        minute=107,
+        series={NEWEST_RESTORABLE: 600, INTERVAL: 3600},
+        expected=Firing(STORE_LABELS, value="1h 37m 0s"),
+    ),
+    Case(
+        "EtcdDRSnapshotStale",
+        "the same age on a daily schedule",
+        minute=107,
+        series={NEWEST_RESTORABLE: 600, INTERVAL: 86400},
+    ),
+    Case("EtcdDRSnapshotStale", "no schedule", minute=600, series={NEWEST_RESTORABLE: 600}),
+    Case(
+        "EtcdDRSnapshotStale",
+        "old snapshot taken on demand",
+        minute=107,
+        series={NEWEST_RESTORABLE: 600, STALE_INFO: 1},
+    ),
+    Case(
+        "EtcdDRSnapshotStale",
+        "old external backup with an unknown schedule",
+        minute=107,
+        series={NEWEST_RESTORABLE: 600, STALE_WARNING: 1},
+        expected=Firing(STORE_LABELS, value="1h 37m 0s"),
+    ),
+    Case(
+        "EtcdDRSnapshotStale",
+        "a known schedule takes precedence over the finding",
+        minute=107,
+        series={NEWEST_RESTORABLE: 600, INTERVAL: 86400, STALE_WARNING: 1},
+    ),
+    Case(
+        "EtcdDRSnapshotStale",
+        "lack of a verified snapshot has its own alert",
+        minute=600,
+        series={NEWEST_RESTORABLE: 0, INTERVAL: 3600},
+    ),
+    Case(
+        "EtcdDRSnapshotStale",
+        "late snapshot resolves the alert",
+        minute=200,
+        series={NEWEST_RESTORABLE: FromMinute({0: 600, 195: 11700}), INTERVAL: 3600},
+    ),
+    Case(
+        "EtcdDRSnapshotStale",
+        "one replica has an outdated catalog",
+        minute=110,
+        series={
+            in_pod("a", NEWEST_RESTORABLE): 600,
+            in_pod("b", NEWEST_RESTORABLE): FromMinute({0: 600, 60: 3600}),
+            INTERVAL: 3600,
+        },
+    ),
+    Case(
+        "EtcdDRSnapshotStaleCritical",
+        "between 1.5 and three intervals old",
+        minute=150,
+        series={NEWEST_RESTORABLE: 600, INTERVAL: 3600},
+    ),
+    Case(
+        "EtcdDRSnapshotStaleCritical",
+        "older than three intervals for 15 minutes",
+        minute=206,
+        series={NEWEST_RESTORABLE: 600, INTERVAL: 3600},
+        expected=Firing(STORE_LABELS, value="3h 16m 0s"),
+    ),
+    Case(
+        "EtcdDRSnapshotStaleCritical",
+        "first snapshot after a pause may still be running",
+        minute=41,
+        series={NEWEST_RESTORABLE: 60, INTERVAL: 600},
+    ),
+    Case(
+        "EtcdDRSnapshotStaleCritical", "no verified snapshot", minute=600, series={NEWEST_RESTORABLE: 0, INTERVAL: 3600}
+    ),
+    Case(
+        "EtcdDRSnapshotNeverSucceeded",
+        "no snapshot for 30 minutes",
+        minute=31,
+        series={NEWEST_RESTORABLE: 0, ENABLED: 1},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case(
+        "EtcdDRSnapshotNeverSucceeded",
+        "first snapshot may still be running",
+        minute=29,
+        series={NEWEST_RESTORABLE: 0, ENABLED: 1},
+    ),
+    Case("EtcdDRSnapshotNeverSucceeded", "on demand only", minute=600, series={NEWEST_RESTORABLE: 0, ENABLED: 0}),
+    Case("EtcdDRSnapshotNeverSucceeded", "snapshot exists", minute=600, series={NEWEST_RESTORABLE: 600, ENABLED: 1}),
+    Case("EtcdDRSnapshotNeverSucceeded", "the store was never read", minute=600, series={ENABLED: 1}),
+    Case(
+        "EtcdDRSnapshotFailing",
+        "two runs failed",
+        minute=20,
+        series={FAILURES: FromMinute({0: 0, 5: 1, 10: 2})},
+        expected=Firing(STORE_LABELS, value="2"),
+    ),
+    Case("EtcdDRSnapshotFailing", "single failure is retried soon", minute=20, series={FAILURES: 1}),
+    Case("EtcdDRSnapshotFailing", "retry succeeded", minute=20, series={FAILURES: FromMinute({0: 3, 19: 0})}),
+    Case(
+        "EtcdDRTooFewRestorePoints",
+        "one of three snapshots is verified",
+        minute=31,
+        series={RESTORE_POINTS: 1, **snapshots_by_level(consistent=1, none=2)},
+        expected=Firing(STORE_LABELS, value="1"),
+    ),
+    Case(
+        "EtcdDRTooFewRestorePoints",
+        "new store with one snapshot",
+        minute=600,
+        series={RESTORE_POINTS: 1, **snapshots_by_level(consistent=1, none=0)},
+    ),
+    Case(
+        "EtcdDRTooFewRestorePoints",
+        "two verified snapshots",
+        minute=600,
+        series={RESTORE_POINTS: 2, **snapshots_by_level(consistent=2, none=2)},
+    ),
+    Case(
+        "EtcdDRStoredObjectDamaged",
+        "one damaged object",
+        minute=1,
+        series={DAMAGED: 1},
+        expected=Firing(STORE_LABELS, value="1"),
+    ),
+    Case("EtcdDRStoredObjectDamaged", "no damaged objects", minute=60, series={DAMAGED: 0}),
+    Case(
+        "EtcdDRSnapshotUnsigned",
+        "two unsigned snapshots and one with an untrusted signature",
+        minute=6,
+        series={unsigned("missing"): 2, unsigned("untrusted"): 1, unsigned("older"): 7, unsigned("broken"): 0},
+        expected=Firing(STORE_LABELS, value="3"),
+    ),
+    Case(
+        "EtcdDRSnapshotUnsigned",
+        "all unsigned snapshots predate signing",
+        minute=60,
+        series={unsigned("missing"): 0, unsigned("older"): 7},
+    ),
+    Case(
+        "EtcdDRSnapshotVanished",
+        "one snapshot vanished",
+        minute=1,
+        series={VANISHED: 1},
+        expected=Firing(STORE_LABELS, value="1"),
+    ),
+    Case("EtcdDRSnapshotVanished", "no snapshot vanished", minute=60, series={VANISHED: 0}),
+    Case("EtcdDRHashMismatch", "hashes differ", minute=1, series={HASH_MATCHES: 0}, expected=Firing(STORE_LABELS)),
+    Case("EtcdDRHashMismatch", "hashes match", minute=60, series={HASH_MATCHES: 1}),
+    Case("EtcdDRHashMismatch", "no member could be queried", minute=60, series={RESTORE_POINTS: 1}),
+    Case(
+        "EtcdDRSnapshotSizeAnomaly",
+        "90% of the keys were deleted",
+        minute=DAY + 120,
+        series={KEYS: FromMinute({0: 50_000, DAY + 60: 5_000})},
+        expected=Firing(STORE_LABELS, value="89.29%"),
+    ),
+    Case("EtcdDRSnapshotSizeAnomaly", "constant key count", minute=DAY + 120, series={KEYS: 50_000}),
+    Case(
+        "EtcdDRSnapshotSizeAnomaly",
+        "small cluster",
+        minute=DAY + 120,
+        series={KEYS: FromMinute({0: 900, DAY + 60: 90})},
+    ),
+    Case(
+        "EtcdDRSnapshotSizeAnomaly",
+        "new cluster has too little history",
+        minute=12 * 60,
+        series={KEYS: FromMinute({0: 50_000, 11 * 60: 5_000})},
+    ),
+    Case(
+        "EtcdDRStoreUnreachable",
+        "unreachable for 15 minutes",
+        minute=16,
+        series={STORE_REACHABLE: 0},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case(
+        "EtcdDRStoreUnreachable",
+        "unreachable from one of two replicas",
+        minute=16,
+        series={in_pod("a", STORE_REACHABLE): 1, in_pod("b", STORE_REACHABLE): 0},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case(
+        "EtcdDRStoreUnreachable", "short outage", minute=30, series={STORE_REACHABLE: FromMinute({0: 1, 10: 0, 20: 1})}
+    ),
+    Case(
+        "EtcdDRStoreUnreachableCritical",
+        "unreachable for two hours",
+        minute=121,
+        series={STORE_REACHABLE: 0},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case("EtcdDRStoreUnreachableCritical", "unreachable for one hour", minute=60, series={STORE_REACHABLE: 0}),
+    Case(
+        "EtcdDRStoreUnreachableCritical",
+        "reachable from the other replica",
+        minute=300,
+        series={in_pod("a", STORE_REACHABLE): 1, in_pod("b", STORE_REACHABLE): 0},
+    ),
+    Case(
+        "EtcdDRRetentionBlocked",
+        "deletions denied for a day",
+        minute=DAY + 60,
+        series={DENIED_DELETIONS: Increasing(per_minute=0.1)},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case("EtcdDRRetentionBlocked", "no new denials", minute=DAY + 60, series={DENIED_DELETIONS: 7}),
+    Case("EtcdDRMassDeletion", "detected", minute=1, series={DELETION: 1}, expected=Firing(STORE_LABELS)),
+    Case("EtcdDRMassDeletion", "acknowledged as intentional", minute=30, series={DELETION: FromMinute({0: 1, 20: 0})}),
+    Case(
+        "EtcdDRCompanionsMissing",
+        "configured but missing",
+        minute=31,
+        series={recoverability_reason("companions.missing"): 1},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case(
+        "EtcdDRCompanionsMissing", "not configured", minute=60, series={recoverability_reason("companions.not_kept"): 1}
+    ),
+    Case(
+        "EtcdDRNotRecoverable",
+        "not recoverable",
+        minute=31,
+        series={**recoverable("no"), ENABLED: 0},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case(
+        "EtcdDRNotRecoverable",
+        "scheduled snapshots have their own alert",
+        minute=60,
+        series={**recoverable("no"), ENABLED: 1},
+    ),
+    Case("EtcdDRNotRecoverable", "recoverable with caveats", minute=60, series=recoverable("yes-but")),
+    Case("EtcdDRNotRecoverable", "unknown", minute=60, series=recoverable("unknown")),
+    Case(
+        "EtcdDRNotRecoverable",
+        "one replica has an outdated catalog",
+        minute=60,
+        series={**recoverable("no", pod="a"), **recoverable("yes", pod="b")},
+    ),
+    Case("EtcdDRDrillFailed", "last drill failed", minute=1, series={DRILL_PASSED: 0}, expected=Firing(STORE_LABELS)),
+    Case("EtcdDRDrillFailed", "later drill passed", minute=30, series={DRILL_PASSED: FromMinute({0: 0, 20: 1})}),
+    Case("EtcdDRDrillFailed", "no drill has run", minute=30, series={PASSED_AT: 0}),
+    Case(
+        "EtcdDRDrillStale",
+        "older than the maximum age",
+        minute=DAY + 80,
+        series={PASSED_AT: 600, MAX_AGE: 86_400},
+        expected=Firing(STORE_LABELS, value="1d 1h 10m 0s"),
+    ),
+    Case("EtcdDRDrillStale", "within the maximum age", minute=DAY, series={PASSED_AT: 600, MAX_AGE: 2 * 86_400}),
+    Case(
+        "EtcdDRDrillStale",
+        "nine days old with no maximum age",
+        minute=9 * DAY,
+        series={PASSED_AT: 600},
+        expected=Firing(STORE_LABELS, value="8d 23h 50m 0s"),
+    ),
+    Case("EtcdDRDrillStale", "three days old with no maximum age", minute=3 * DAY, series={PASSED_AT: 600}),
+    Case("EtcdDRDrillStale", "no drill has passed", minute=300, series={PASSED_AT: 0, MAX_AGE: 3600}),
+    Case(
+        "EtcdDRDrillNever",
+        "required for a day",
+        minute=DAY + 20,
+        series={PASSED_AT: 0, MAX_AGE: 86_400},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case("EtcdDRDrillNever", "required for an hour", minute=60, series={PASSED_AT: 0, MAX_AGE: 86_400}),
+    Case("EtcdDRDrillNever", "not required", minute=2 * DAY, series={PASSED_AT: 0}),
+    Case(
+        "EtcdDRRPOExceeded",
+        "exceeded for 15 minutes",
+        minute=16,
+        series={POTENTIAL_LOSS: 7500, RPO: 7200},
+        expected=Firing(STORE_LABELS, value="2h 5m 0s"),
+    ),
+    Case(
+        "EtcdDRRPOExceeded",
+        "first snapshot after a weekend shutdown may still be running",
+        minute=12,
+        series={POTENTIAL_LOSS: 260_000, RPO: 7200},
+    ),
+    Case("EtcdDRRPOExceeded", "within the RPO", minute=30, series={POTENTIAL_LOSS: 7100, RPO: 7200}),
+    Case("EtcdDRRPOExceeded", "no objective", minute=30, series={POTENTIAL_LOSS: 1e9}),
+    Case(
+        "EtcdDRRPOExceeded",
+        "one replica has an outdated catalog",
+        minute=30,
+        series={in_pod("a", POTENTIAL_LOSS): 7500, in_pod("b", POTENTIAL_LOSS): 60, RPO: 7200},
+    ),
+    Case(
+        "EtcdDRRPOAtRisk",
+        "at risk",
+        minute=11,
+        series=objective_status("rpo", "at-risk"),
+        expected=Firing(STORE_LABELS),
+    ),
+    Case(
+        "EtcdDRRPOAtRisk",
+        "only the leader sees the snapshot failures",
+        minute=11,
+        series={**objective_status("rpo", "at-risk", pod="a"), **objective_status("rpo", "met", pod="b")},
+        expected=Firing(STORE_LABELS),
+    ),
+    Case("EtcdDRRPOAtRisk", "met", minute=60, series=objective_status("rpo", "met")),
+    Case("EtcdDRRPOAtRisk", "no objective", minute=60, series=objective_status("rpo", "unset")),
+    Case("EtcdDRRPOAtRisk", "only the RTO is violated", minute=60, series=objective_status("rto", "broken")),
+    Case(
+        "EtcdDRRPOBudgetSpent",
+        "budget exceeded",
+        minute=31,
+        series={BUDGET: -0.5},
+        expected=Firing(STORE_LABELS, value="-50%"),
+    ),
+    Case("EtcdDRRPOBudgetSpent", "budget remains", minute=60, series={BUDGET: 0.2}),
+    Case(
+        "EtcdDRRTOAtRisk",
+        "violated",
+        minute=11,
+        series=objective_status("rto", "broken"),
+        expected=Firing(STORE_LABELS),
+    ),
+    Case(
+        "EtcdDRRTOAtRisk",
+        "at risk",
+        minute=11,
+        series=objective_status("rto", "at-risk"),
+        expected=Firing(STORE_LABELS),
+    ),
+    Case("EtcdDRRTOAtRisk", "met", minute=60, series=objective_status("rto", "met")),
+    Case("EtcdDRRTOAtRisk", "no drill has run", minute=60, series=objective_status("rto", "unknown")),
+]

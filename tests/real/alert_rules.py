@@ -1,4 +1,4 @@
-"""The chart's Prometheus rules as helm renders them, and the expressions of its dashboards."""
+"""Loads the chart's Prometheus rules and the queries of its Grafana dashboards."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ PROJECT = Path(__file__).resolve().parents[2]
 
 
 def chart_rules(helm: Path) -> dict[str, Any]:
-    """Return the rule groups that a cluster gets with the chart's own values."""
-    found = Chart(helm, Path("/nonexistent")).rendered(KUBEADM, {"metrics.prometheusRule.enabled": True})
-    return found["PrometheusRule"][0]["spec"]
+    """Return the rule groups that Helm renders with the default thresholds."""
+    rendered = Chart(helm, Path("/nonexistent")).render(KUBEADM, {"metrics.prometheusRule.enabled": True})
+    return rendered["PrometheusRule"][0]["spec"]
 
 
-def dashboards() -> dict[str, dict[str, Any]]:
+def load_dashboards() -> dict[str, dict[str, Any]]:
     return {path.stem: json.loads(path.read_text()) for path in DIRECTORY.glob("*.json")}
 
 
-def expressions() -> Iterator[tuple[str, str]]:
-    """Yield every expression with its place, its variables as Grafana fills them in."""
-    for uid, dashboard in dashboards().items():
+def dashboard_queries() -> Iterator[tuple[str, str]]:
+    """Yield the panel name and the expression of every query, with Grafana's variables substituted."""
+    for uid, dashboard in load_dashboards().items():
         for panel in dashboard["panels"]:
             for target in panel.get("targets", ()):
-                filled = target["expr"].replace("$__rate_interval", "2m").replace("$cluster", ".*")
-                yield f"{uid}: {panel['title']}", filled
+                expression = target["expr"].replace("$__rate_interval", "2m").replace("$cluster", ".*")
+                yield f"{uid}: {panel['title']}", expression

@@ -1,4 +1,4 @@
-"""The chart as helm renders it, for the tests that look at it."""
+"""Renders the Helm chart for tests."""
 
 from __future__ import annotations
 
@@ -16,10 +16,12 @@ from etcd_dr.config.load import parse_config
 PROJECT = Path(__file__).resolve().parents[2]
 CHART = PROJECT / "charts" / "etcd-dr"
 EXAMPLES = {path.stem: path for path in sorted((PROJECT / "deploy" / "examples").glob("*.yaml"))}
-EVERYTHING = PROJECT / "tests" / "real" / "chart" / "everything.yaml"
-KUBEADM, ALONE, TALOS = (EXAMPLES[name] for name in ("kubeadm", "kubeadm-host-certificates", "talos"))
+ALL_VALUES = PROJECT / "tests" / "real" / "chart" / "everything.yaml"
+KUBEADM = EXAMPLES["kubeadm"]
+HOST_CERTIFICATES = EXAMPLES["kubeadm-host-certificates"]
+TALOS = EXAMPLES["talos"]
 PODS = EXAMPLES["pods"]
-MONITORING = ("--api-versions", "monitoring.coreos.com/v1")
+MONITORING_API_FLAGS = ("--api-versions", "monitoring.coreos.com/v1")
 
 RIGHTS = [
     *[("etcd-dr.io", "etcdsnapshots", verb) for verb in ("get", "list", "watch", "create", "patch", "delete")],
@@ -29,13 +31,17 @@ RIGHTS = [
     ("", "events", "create"),
     *[("coordination.k8s.io", "leases", verb) for verb in ("get", "list", "create", "update")],
 ]
-"""What the operator needs: requests are read, records are made and ended, and finished drills end."""
+"""The API group, resource and verb of each permission that the operator needs.
+
+It reads requests, creates and deletes snapshot records, and deletes finished drills.
+"""
 Manifest = dict[str, Any]
-Said = Mapping[str, Any]
+Overrides = Mapping[str, Any]
+"""Chart values by path, in the syntax of Helm's `--set-json` flag."""
 
 
 class Rendered(dict[str, list[Manifest]]):
-    """Manifests by kind, and the parts of the operator's pod by name."""
+    """Manifests by kind, with shortcuts to parts of the operator's pod."""
 
     @property
     def pod(self) -> Manifest:
@@ -48,11 +54,13 @@ class Rendered(dict[str, list[Manifest]]):
 
     @property
     def env(self) -> dict[str, Any]:
-        return {each["name"]: each.get("value", each.get("valueFrom")) for each in self.container["env"]}
+        return {
+            variable["name"]: variable.get("value", variable.get("valueFrom")) for variable in self.container["env"]
+        }
 
     @property
     def config(self) -> dict[str, Any]:
-        """The configuration in the pod, which the program must take."""
+        """The configuration in the ConfigMap. Raises an error if etcd-dr would reject it."""
         text = self["ConfigMap"][0]["data"]["etcd-dr.yaml"]
         parse_config(text, {}, subject="the ConfigMap")
         return yaml.safe_load(text)
@@ -60,40 +68,40 @@ class Rendered(dict[str, list[Manifest]]):
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """helm, offline and in a home of its own."""
+    """Runs Helm offline with a separate home directory."""
 
     helm: Path
     home: Path
 
-    def run(self, *words: str | Path) -> subprocess.CompletedProcess[str]:
+    def run(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
         environ = {"HOME": str(self.home), "PATH": ""}
-        return subprocess.run([self.helm, *words], capture_output=True, text=True, check=False, env=environ)
+        return subprocess.run([self.helm, *arguments], capture_output=True, text=True, check=False, env=environ)
 
-    def template(self, values: Path, said: Said, *words: str | Path) -> subprocess.CompletedProcess[str]:
-        """Run `helm template` with a values file; `said` is put over it, as `--set-json` has it."""
-        told = [word for key, value in said.items() for word in ("--set-json", f"{key}={json.dumps(value)}")]
-        return self.run("template", "release", CHART, "--namespace", "etcd-dr", "--values", values, *told, *words)
+    def template(self, values: Path, overrides: Overrides, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
+        """Run `helm template` with a values file and overrides."""
+        flags = [flag for key, value in overrides.items() for flag in ("--set-json", f"{key}={json.dumps(value)}")]
+        return self.run("template", "release", CHART, "--namespace", "etcd-dr", "--values", values, *flags, *arguments)
 
-    def rendered(self, values: Path, said: Said | None = None, *words: str | Path) -> Rendered:
-        """Return what is installed on a cluster with the Prometheus operator."""
-        asked = (values.read_text(), json.dumps(said), words)
-        if asked not in _RENDERED:
-            done = self.template(values, said or {}, *MONITORING, *words)
-            assert done.returncode == 0, done.stderr
-            _RENDERED[asked] = Rendered()
-            for manifest in manifests(done.stdout):
-                _RENDERED[asked].setdefault(manifest["kind"], []).append(manifest)
-        return _RENDERED[asked]
+    def render(self, values: Path, overrides: Overrides | None = None, *arguments: str | Path) -> Rendered:
+        """Return the manifests for a cluster that has the Prometheus Operator. Do not modify the cached result."""
+        cache_key = (values.read_text(), json.dumps(overrides), arguments)
+        if cache_key not in _RENDER_CACHE:
+            result = self.template(values, overrides or {}, *MONITORING_API_FLAGS, *arguments)
+            assert result.returncode == 0, result.stderr
+            _RENDER_CACHE[cache_key] = Rendered()
+            for manifest in manifests(result.stdout):
+                _RENDER_CACHE[cache_key].setdefault(manifest["kind"], []).append(manifest)
+        return _RENDER_CACHE[cache_key]
 
-    def complaint(self, values: Path, said: Said) -> str:
-        """Return why the chart refuses these values."""
-        done = self.template(values, said, *MONITORING)
-        assert done.returncode != 0, "nothing was refused"
-        return done.stderr
+    def render_error(self, values: Path, overrides: Overrides) -> str:
+        """Assert that the chart rejects these values, and return Helm's error message."""
+        result = self.template(values, overrides, *MONITORING_API_FLAGS)
+        assert result.returncode != 0, "the chart accepted the values"
+        return result.stderr
 
 
-_RENDERED: dict[object, Rendered] = {}
-"""What helm made of the same values before: many tests look at the same few renderings."""
+_RENDER_CACHE: dict[object, Rendered] = {}
+"""Many tests render the same values."""
 
 
 def manifests(text: str) -> Iterator[Manifest]:

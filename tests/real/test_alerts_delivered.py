@@ -1,6 +1,6 @@
-"""From a real etcd to a person: the operator, a real Prometheus with the chart's rules, a real Alertmanager, a webhook.
+"""End-to-end alert delivery with real etcd members, the operator, Prometheus, Alertmanager and a webhook.
 
-Expressions are those of the chart with its own values; only `for` is shortened, because nobody waits ten minutes here.
+Prometheus uses the chart's default rules. Only their `for` durations are shortened.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ import yaml
 
 from builders.command_line import CommandLine
 from etcd_dr.adapters.programs import free_ports
-from real.alert_rules import chart_rules, expressions
+from real.alert_rules import chart_rules, dashboard_queries
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
 from real.peers.monitoring import Alertmanager, Prometheus
 from real.peers.webhook_receiver import WebhookReceiver
 from real.slow_machine import SLOWNESS_IS_NO_FINDING
 
-_EMPTY_HERE = {
-    # Nothing is wrong with this cluster.
+_PANELS_WITHOUT_DATA = {
+    # The cluster is healthy.
     "etcd-dr-members: Alarms",
     "etcd-dr-members: Findings",
     "etcd-dr-snapshots: Errors",
     "etcd-dr-snapshots: Failing tasks",
-    # The command took and drilled the snapshot, so this operator has nothing to count.
+    # The CLI took the snapshots and ran the drill, so the operator has nothing to count.
     "etcd-dr-drills: Drills run by the operator",
     "etcd-dr-snapshots: Duration",
     "etcd-dr-snapshots: Retention",
@@ -38,7 +38,7 @@ _EMPTY_HERE = {
     "etcd-dr-snapshots: Throughput",
     "etcd-dr-snapshots: Duration by phase",
     "etcd-dr-snapshots: Periodic verifications",
-    # It records no changes.
+    # Change recording is disabled.
     "etcd-dr-snapshots: Gaps",
     "etcd-dr-snapshots: Change log lag",
     "etcd-dr-snapshots: Recorded changes",
@@ -47,120 +47,158 @@ _EMPTY_HERE = {
 }
 
 
-class Watched:
-    """A cluster with everything that watches it; `alerts` and `messages` are what people got, in order."""
+class MonitoringStack:
+    """The operator, Prometheus and Alertmanager for one cluster.
 
-    def __init__(
-        self, cluster: LocalCluster, directory: Path, programs: Callable[[str], Path], stack: ExitStack
-    ) -> None:
-        self.cluster, self.directory, self._programs, self._stack = cluster, directory, programs, stack
-        self.alerts, self.messages = (stack.enter_context(WebhookReceiver()) for _ in range(2))
+    `alerts` receives the requests from Alertmanager, and `notifications` receives those from the operator.
+    """
+
+    def __init__(self, directory: Path, find_program: Callable[[str], Path], stack: ExitStack) -> None:
+        self._directory = directory
+        self._find_program = find_program
+        self._stack = stack
+        self.alerts: WebhookReceiver = stack.enter_context(WebhookReceiver())
+        self.notifications: WebhookReceiver = stack.enter_context(WebhookReceiver())
+
+    def configure(self, cluster: LocalCluster) -> None:
+        """Write the configuration for the CLI and the operator."""
         health = {"interval": "1s", "timeout": "5s", "thresholds": SLOWNESS_IS_NO_FINDING}
-        promised = {"objectives": {"rpo": "2d", "rto": "1h"}, "drill": {"max_age": "8d"}}
-        self._config = operator_settings(cluster, directory, health=health, **promised)
-        self._config["notifications"] = [{"name": "own", "format": "generic", "url": self.messages.url, "settle": "0s"}]
-        (directory / "etcd-dr.yaml").write_text(yaml.safe_dump(self._config))
-        with cluster.gateway() as gateway:
-            for number in range(50):
-                gateway.put_through(b"/registry/pods/%d" % number, b"x" * 200)
+        self._config = operator_settings(
+            cluster, self._directory, health=health, objectives={"rpo": "2d", "rto": "1h"}, drill={"max_age": "8d"}
+        )
+        self._config["notifications"] = [
+            {"name": "own", "format": "generic", "url": self.notifications.url, "settle": "0s"}
+        ]
+        (self._directory / "etcd-dr.yaml").write_text(yaml.safe_dump(self._config))
 
-    def command(self, *words: str | Path) -> None:
-        done = CommandLine(self.directory)(*words)
-        assert done.status == 0, done.err
-
-    def watch(self) -> None:
-        """Start the operator, which can take no snapshot itself, and those who watch it."""
-        enter, place = self._stack.enter_context, self.directory / "operator"
-        place.mkdir()
+    def start(self) -> None:
+        """Start all processes. The operator gets an unreachable snapshot endpoint, so only the test takes snapshots."""
+        directory = self._directory / "operator"
+        directory.mkdir()
         self._config["clusters"][0]["snapshot"] = {"endpoint": f"https://127.0.0.1:{free_ports(1)[0]}"}
-        self.operator = enter(OperatorUnderTest(place, self._config))
+        self.operator: OperatorUnderTest = self._stack.enter_context(OperatorUnderTest(directory, self._config))
         self.operator.wait_for_event("operator.started")
         targets = [str(self.operator.of("operator.started")[0]["listen"])]
-        rules = deepcopy(chart_rules(self._programs("helm")))
-        for rule in (rule for group in rules["groups"] for rule in group["rules"] if "for" in rule):
-            rule["for"] = "2s"
-        manager = enter(Alertmanager(self._programs("prometheus-alertmanager"), place, webhook=self.alerts.url))
-        self.prometheus = enter(
-            Prometheus(self._programs("prometheus"), place, targets=targets, rules=rules, alertmanager=manager)
+        rules = deepcopy(chart_rules(self._find_program("helm")))
+        for group in rules["groups"]:
+            for rule in group["rules"]:
+                if "for" in rule:
+                    rule["for"] = "2s"
+        alertmanager = self._stack.enter_context(
+            Alertmanager(self._find_program("prometheus-alertmanager"), directory, webhook=self.alerts.url)
+        )
+        self.prometheus: Prometheus = self._stack.enter_context(
+            Prometheus(
+                self._find_program("prometheus"), directory, targets=targets, rules=rules, alertmanager=alertmanager
+            )
         )
 
-    def told(self, alert: str) -> list[dict[str, Any]]:
-        """Return what the receiver got of one alert, oldest first."""
-        got = [told for posted in self.alerts.posted for told in posted.body["alerts"]]
-        return [told for told in got if told["labels"]["alertname"] == f"EtcdDR{alert}"]
+    def received_alerts(self, name: str) -> list[dict[str, Any]]:
+        """Return the deliveries of one alert, oldest first."""
+        alerts = [alert for request in self.alerts.posted for alert in request.body["alerts"]]
+        return [alert for alert in alerts if alert["labels"]["alertname"] == name]
 
-    def wait_until(self, status: str, code: str, *alerts: str) -> None:
-        """Return once that is the last word on these alerts, and the operator's own message has said it of the code."""
-        wanted = (code, "raised" if status == "firing" else status)
+    def wait_for_alerts(self, *names: str, status: str, finding: str) -> None:
+        """Wait until the alerts have this status, and the operator has sent the matching notification."""
+        expected = (finding, "raised" if status == "firing" else status)
 
-        def is_so() -> bool:
-            said = {(c["code"], c["status"]) for posted in self.messages.posted for c in posted.body["conditions"]}
-            return wanted in said and all([told["status"] for told in self.told(a)][-1:] == [status] for a in alerts)
+        def has_status(name: str) -> bool:
+            alerts = self.received_alerts(name)
+            return bool(alerts) and alerts[-1]["status"] == status
 
-        self.operator.wait_for(is_so, f"{alerts} and {code} {status}", seconds=120)
+        def is_delivered() -> bool:
+            conditions = {
+                (condition["code"], condition["status"])
+                for request in self.notifications.posted
+                for condition in request.body["conditions"]
+            }
+            return expected in conditions and all(map(has_status, names))
+
+        self.operator.wait_for(is_delivered, f"{names} and {finding} {status}", seconds=120)
+
+    def wait_for_data(self, query: str) -> None:
+        self.operator.wait_for(lambda: self.prometheus.query(query), f"data for {query}", seconds=90)
 
 
 @pytest.fixture
-def watched(
-    request: pytest.FixtureRequest,
-    fresh_cluster: Callable[..., LocalCluster],
-    stock_program: Callable[[str], Path],
-    tmp_path: Path,
-) -> Iterator[Watched]:
-    """Its elections are rare enough, and soon enough for a survivor to notice that it is alone."""
-    cluster = fresh_cluster(size=3, heartbeat_milliseconds=100, election_milliseconds=getattr(request, "param", 1500))
+def monitoring(stock_program: Callable[[str], Path], tmp_path: Path) -> Iterator[MonitoringStack]:
     with ExitStack() as stack:
-        yield Watched(cluster, tmp_path, stock_program, stack)
+        yield MonitoringStack(tmp_path, stock_program, stack)
 
 
-def test_what_goes_wrong_reaches_a_person_and_its_end_too(watched: Watched) -> None:
-    """A stale snapshot, a damaged one, a lost quorum: raised at the receiver, and resolved when they are over."""
-    file, four_days_ago = watched.directory / "old.db", datetime.now(UTC) - timedelta(days=4)
-    watched.command("snapshot", "save", file)
-    watched.command("snapshot", "import", file, "--taken-at", four_days_ago.isoformat())
+def write_keys(cluster: LocalCluster) -> None:
+    with cluster.gateway() as gateway:
+        for number in range(50):
+            gateway.put_through(b"/registry/pods/%d" % number, b"x" * 200)
 
-    watched.watch()
-    watched.wait_until("firing", "snapshot.stale", "SnapshotStale", "SnapshotStaleCritical")
-    watched.command("snapshot", "save")
-    watched.wait_until("resolved", "snapshot.stale", "SnapshotStale", "SnapshotStaleCritical")
 
-    [_, newest] = sorted((watched.directory / "store").rglob("data"))
-    whole = newest.read_bytes()
+def run_cli(directory: Path, *arguments: str | Path) -> None:
+    result = CommandLine(directory)(*arguments)
+    assert result.status == 0, result.err
+
+
+def test_alerts_are_delivered_when_they_fire_and_when_they_resolve(
+    fresh_cluster: Callable[..., LocalCluster], monitoring: MonitoringStack, tmp_path: Path
+) -> None:
+    # This timeout makes spurious elections rare, but lets a survivor detect the loss of quorum quickly.
+    cluster = fresh_cluster(size=3, heartbeat_milliseconds=100, election_milliseconds=1500)
+    write_keys(cluster)
+    monitoring.configure(cluster)
+    four_days_ago = datetime.now(UTC) - timedelta(days=4)
+    run_cli(tmp_path, "snapshot", "save", tmp_path / "old.db")
+    run_cli(tmp_path, "snapshot", "import", tmp_path / "old.db", "--taken-at", four_days_ago.isoformat())
+
+    stale_alerts = ["EtcdDRSnapshotStale", "EtcdDRSnapshotStaleCritical"]
+    monitoring.start()
+    monitoring.wait_for_alerts(*stale_alerts, status="firing", finding="snapshot.stale")
+    run_cli(tmp_path, "snapshot", "save")
+    monitoring.wait_for_alerts(*stale_alerts, status="resolved", finding="snapshot.stale")
+
+    [_, newest] = sorted((tmp_path / "store").rglob("data"))
+    intact = newest.read_bytes()
     newest.chmod(0o600)
-    for content, status in ((whole[:-1], "firing"), (whole, "resolved")):
-        newest.write_bytes(content)
-        watched.wait_until(status, "snapshot.damaged_newest", "StoredObjectDamaged")
+    newest.write_bytes(intact[:-1])
+    monitoring.wait_for_alerts("EtcdDRStoredObjectDamaged", status="firing", finding="snapshot.damaged_newest")
+    newest.write_bytes(intact)
+    monitoring.wait_for_alerts("EtcdDRStoredObjectDamaged", status="resolved", finding="snapshot.damaged_newest")
 
-    for member in watched.cluster.members[1:]:
+    for member in cluster.members[1:]:
         member.kill()
-    watched.wait_until("firing", "quorum.lost", "QuorumLost")
-    for member in watched.cluster.members[1:]:
+    monitoring.wait_for_alerts("EtcdDRQuorumLost", status="firing", finding="quorum.lost")
+    for member in cluster.members[1:]:
         member.start()
-    watched.wait_until("resolved", "quorum.lost", "QuorumLost")
+    monitoring.wait_for_alerts("EtcdDRQuorumLost", status="resolved", finding="quorum.lost")
 
-    stale = watched.told("SnapshotStaleCritical")[0]
-    assert (stale["labels"]["cluster"], stale["labels"]["severity"]) == ("prod", "critical")
+    stale = monitoring.received_alerts("EtcdDRSnapshotStaleCritical")[0]
+    assert stale["labels"]["cluster"] == "prod"
+    assert stale["labels"]["severity"] == "critical"
     assert "of cluster prod was taken 4d" in stale["annotations"]["description"]
     assert stale["annotations"]["runbook_url"].endswith("/snapshots.md")
-    assert "s3cr3t" not in watched.operator.log_file.read_text() + watched.operator.get("/metrics")
-    assert watched.operator.stop() == 0
+    assert "s3cr3t" not in monitoring.operator.log_file.read_text() + monitoring.operator.get("/metrics")
+    assert monitoring.operator.stop() == 0
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("watched", [15_000], indirect=True)  # an election is a reason to wake somebody
-def test_healthy_cluster_wakes_nobody_and_dashboards_show_it(watched: Watched) -> None:
-    """No alert and no message, with every `for` shortened; a panel stays empty only for what has not happened."""
-    for words in (("snapshot", "save"), ("snapshot", "save"), ("drill", "run")):
-        watched.command(*words)
+def test_healthy_cluster_fires_no_alerts_and_populates_the_dashboards(
+    fresh_cluster: Callable[..., LocalCluster], monitoring: MonitoringStack, tmp_path: Path
+) -> None:
+    # The long timeout prevents a spurious election, which would trigger an alert.
+    cluster = fresh_cluster(size=3, heartbeat_milliseconds=100, election_milliseconds=15_000)
+    write_keys(cluster)
+    monitoring.configure(cluster)
+    run_cli(tmp_path, "snapshot", "save")
+    run_cli(tmp_path, "snapshot", "save")
+    run_cli(tmp_path, "drill", "run")
 
-    watched.watch()
-    query, wait_for = watched.prometheus.query, watched.operator.wait_for
-    wait_for(
-        lambda: query("count_over_time(etcd_dr_restorable_points[1m]) >= 8 and on () etcd_dr_member_up == 1"), "scrapes"
-    )
+    monitoring.start()
+    monitoring.wait_for_data("count_over_time(etcd_dr_restorable_points[1m]) >= 8 and on () etcd_dr_member_up == 1")
 
-    held = watched.prometheus.get("/api/v1/alerts")["data"]["alerts"]
-    assert [(a["labels"]["alertname"], a["annotations"]["summary"]) for a in held if a["state"] == "firing"] == []
-    assert (watched.alerts.posted, watched.messages.posted) == ([], [])
-    for place, expr in expressions():
-        wait_for(lambda place=place, expr=expr: query(expr) or place in _EMPTY_HERE, f"answer for {place}", seconds=90)
+    alerts = monitoring.prometheus.get("/api/v1/alerts")["data"]["alerts"]
+    assert [alert for alert in alerts if alert["state"] == "firing"] == []
+    assert monitoring.alerts.posted == []
+    assert monitoring.notifications.posted == []
+    for panel, query in dashboard_queries():
+        if panel in _PANELS_WITHOUT_DATA:
+            monitoring.prometheus.query(query)  # The query must still run without an error.
+        else:
+            monitoring.wait_for_data(query)

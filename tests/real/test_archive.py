@@ -1,4 +1,4 @@
-"""The archive on a machine that has a C library, busybox, and nothing else: no Python, no etcd, no network."""
+"""Runs the release archive in a chroot that has only glibc and BusyBox, without Python, etcd or network access."""
 
 from __future__ import annotations
 
@@ -19,33 +19,33 @@ from tools import archive
 from tools.container_image import shared_libraries
 from tools.relocatable_python import GLIBC_LIBRARY
 
-_OWN_NAMESPACES = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
+_UNSHARE = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(900),
     pytest.mark.skipif(
-        subprocess.run([*_OWN_NAMESPACES, "true"], capture_output=True, check=False).returncode != 0,
-        reason="this user may not make a machine that is empty: mount and network namespaces",
+        subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode != 0,
+        reason="requires permission to create mount and network namespaces",
     ),
 ]
 
-_HOME = f"opt/{archive.NAME}"
-# $1 is the root of the machine. Nobody can write to the archive there.
-_ENTER = f"""\
+_INSTALL_DIR = f"opt/{archive.NAME}"
+# $1 is the root directory. The extracted archive is mounted read-only.
+_CHROOT_SCRIPT = f"""\
 set -eu
 mount --make-rprivate /
-mount --bind "$1/{_HOME}" "$1/{_HOME}"
-mount -o remount,bind,ro "$1/{_HOME}"
+mount --bind "$1/{_INSTALL_DIR}" "$1/{_INSTALL_DIR}"
+mount -o remount,bind,ro "$1/{_INSTALL_DIR}"
 mount --rbind /dev "$1/dev"
 mount -t proc proc "$1/proc"
 chroot "$1" /bin/busybox --install -s /bin
-ln -s "/{_HOME}/bin/etcd-dr" "$1/bin/etcd-dr"
-chroot "$1" /{_HOME}/python/bin/python3 -I /story.py
-chroot "$1" /{_HOME}/python/bin/python3 -I /open_cloud_stores.py > "$1/tmp/cloud-hosts"
+ln -s "/{_INSTALL_DIR}/bin/etcd-dr" "$1/bin/etcd-dr"
+chroot "$1" /{_INSTALL_DIR}/python/bin/python3 -I /recover.py
+chroot "$1" /{_INSTALL_DIR}/python/bin/python3 -I /open_cloud_stores.py > "$1/tmp/cloud-hosts"
 """
-# What a person types, for a cluster that the archive's own etcd makes; it prints the answer of each command.
-_STORY = """\
+# Starts a cluster with the bundled etcd, backs it up, wipes it and recovers it. Prints the output of each command.
+_RECOVERY_SCRIPT = """\
 import fcntl, json, os, socket, struct, subprocess, sys, time
 from pathlib import Path
 from etcd_dr.adapters.context import SystemClock
@@ -55,15 +55,17 @@ from etcd_dr.adapters.local_cluster import LocalCluster, ephemeral_member_flags
 from etcd_dr.config.connections import EtcdSection
 
 with socket.socket() as any_socket:
-    fcntl.ioctl(any_socket, 0x8914, struct.pack("16sh14x", b"lo", 0x41))  # SIOCSIFFLAGS: lo is up, and there is no other
-home, work, answers = Path(sys.prefix).parent, Path("/tmp"), {}
+    fcntl.ioctl(any_socket, 0x8914, struct.pack("16sh14x", b"lo", 0x41))  # SIOCSIFFLAGS: enable the loopback interface
+home = Path(sys.prefix).parent
+work = Path("/tmp")
+outputs = {}
 
 
-def call(*words, **options):
-    command, environment = ["etcd-dr", *words, "-o", "json"], {"PATH": "/bin"}
-    done = subprocess.run(command, cwd=work, env=environment, stdout=subprocess.PIPE, text=True, check=True, **options)
-    answers[" ".join(words[:2])] = json.loads(done.stdout)
-    return done.stdout
+def call(*arguments, **options):
+    command, environment = ["etcd-dr", *arguments, "-o", "json"], {"PATH": "/bin"}
+    result = subprocess.run(command, cwd=work, env=environment, stdout=subprocess.PIPE, text=True, check=True, **options)
+    outputs[" ".join(arguments[:2])] = json.loads(result.stdout)
+    return result.stdout
 
 
 call("version", user=65534, group=65534, extra_groups=[])
@@ -88,51 +90,50 @@ with LocalCluster(work, etcd=program.path, flags=ephemeral_member_flags(program.
         member.wipe()
     (work / "plan.json").write_text(call("recover", "plan"))
     call("recover", "run", "--plan", "plan.json", "--yes")
-    ends = time.monotonic() + 60
+    deadline = time.monotonic() + 60
     while True:
         try:
             call("health")
             break
         except subprocess.CalledProcessError:  # members may be slow right after their start
-            if time.monotonic() > ends:
+            if time.monotonic() > deadline:
                 raise
-print(json.dumps(answers))
+print(json.dumps(outputs))
 """
 
 
-def test_cluster_is_brought_back_on_a_machine_that_has_nothing(
+def test_archive_backs_up_and_recovers_a_cluster_without_other_software(
     etcd_binaries: EtcdBinaries, stock_program: Callable[[str], Path], tmp_path: Path
 ) -> None:
-    """A snapshot over mutual TLS, its proof, and the way back from the loss of all members: with what the archive brings."""
-    packed = archive.build(tmp_path, os.environ, etcd=etcd_binaries.etcd.parent, level=1)
-    machine = _empty_machine(tmp_path / "machine", busybox=stock_program("busybox"))
-    subprocess.run(["tar", "-x", "-C", machine / "opt", "-f", packed], check=True)
-    (machine / "story.py").write_text(_STORY)
-    shutil.copy(Path(__file__).with_name("open_cloud_stores.py"), machine)
-    command = [*_OWN_NAMESPACES, "sh", "-c", _ENTER, "sh", machine]
+    tarball = archive.build(tmp_path, os.environ, etcd=etcd_binaries.etcd.parent, level=1)
+    root = _create_minimal_root(tmp_path / "machine", busybox=stock_program("busybox"))
+    subprocess.run(["tar", "-x", "-C", root / "opt", "-f", tarball], check=True)
+    (root / "recover.py").write_text(_RECOVERY_SCRIPT)
+    shutil.copy(Path(__file__).with_name("open_cloud_stores.py"), root)
+    command = [*_UNSHARE, "sh", "-c", _CHROOT_SCRIPT, "sh", root]
 
-    done = subprocess.run(command, capture_output=True, text=True, env={}, check=False)
+    result = subprocess.run(command, capture_output=True, text=True, env={}, check=False)
 
-    assert done.returncode == 0, done.stderr[-4000:]
-    answers: dict[str, Any] = json.loads(done.stdout)
-    assert answers["version"]["version"] == __version__
-    assert "missing" not in answers["version"]["libraries"].values()
-    assert answers["recover plan"]["chosen"]["way"] == "restore"
-    assert answers["recover run"]["report"]["verification"]["is_as_predicted"] is True
-    assert (machine / "tmp" / "cloud-hosts").read_text().split() == ["azure.invalid", "gcs.invalid"]
+    assert result.returncode == 0, result.stderr[-4000:]
+    outputs: dict[str, Any] = json.loads(result.stdout)
+    assert outputs["version"]["version"] == __version__
+    assert "missing" not in outputs["version"]["libraries"].values()
+    assert outputs["recover plan"]["chosen"]["way"] == "restore"
+    assert outputs["recover run"]["report"]["verification"]["is_as_predicted"] is True
+    assert (root / "tmp" / "cloud-hosts").read_text().split() == ["azure.invalid", "gcs.invalid"]
 
 
-def _empty_machine(root: Path, *, busybox: Path) -> Path:
-    """Make the root of a machine with a C library and busybox."""
+def _create_minimal_root(root: Path, *, busybox: Path) -> Path:
+    """Create a root file system with glibc and BusyBox."""
     for name in ("bin", "dev", "proc", "opt", "tmp"):
         (root / name).mkdir(parents=True)
     (root / "tmp").chmod(0o1777)
     libraries = shared_libraries([Path(sys.executable)])
-    needed = {place: file for place, file in libraries.items() if GLIBC_LIBRARY.match(file.name)}
+    needed = {destination: file for destination, file in libraries.items() if GLIBC_LIBRARY.match(file.name)}
     [libc] = (path for path in needed.values() if path.name == "libc.so.6")
-    beside = {str(path): path for path in libc.parent.iterdir() if GLIBC_LIBRARY.match(path.name)}
-    for place, file in {"/bin/busybox": busybox, **needed, **beside}.items():
-        copied = root / place.lstrip("/")
+    other_glibc_libraries = {str(path): path for path in libc.parent.iterdir() if GLIBC_LIBRARY.match(path.name)}
+    for destination, file in {"/bin/busybox": busybox, **needed, **other_glibc_libraries}.items():
+        copied = root / destination.lstrip("/")
         copied.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(file, copied)
     return root

@@ -16,19 +16,21 @@ from etcd_dr.adapters.kubernetes.leases import KubernetesLeases
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.domain.operator.leadership import LeaseRecord
 from real.chart_rig import CHART, KUBEADM, PODS, PROJECT, Chart
+from real.helm_cluster import HelmCluster
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver
-from real.test_chart_installed import Site
 
 APPROVE = ("patch", "etcdrecoveries.etcd-dr.io")
 
 
 @pytest.fixture
-def site(fresh_kube_cluster: Callable[[], KubeApiserver], chart: Chart, stock_program: Callable[[str], Path]) -> Site:
-    site = Site(fresh_kube_cluster(), chart, stock_program("kubectl"))
+def cluster(
+    fresh_kube_cluster: Callable[[], KubeApiserver], chart: Chart, stock_program: Callable[[str], Path]
+) -> HelmCluster:
+    cluster = HelmCluster(fresh_kube_cluster(), chart, stock_program("kubectl"))
     for namespace in ("etcd-dr", "apisix"):
-        site.server.make_namespace(namespace)
-    return site
+        cluster.server.make_namespace(namespace)
+    return cluster
 
 
 @pytest.fixture
@@ -42,87 +44,92 @@ def release(tmp_path: Path) -> tuple[str | Path, ...]:
     return ("etcd-dr", copy, *flags)
 
 
-def is_allowed(site: Site, user: str, *request: str) -> bool:
-    command = [site.kubectl, f"--kubeconfig={site.server.admin_kubeconfig}", "--namespace=etcd-dr", f"--as={user}"]
+def is_allowed(cluster: HelmCluster, user: str, *request: str) -> bool:
+    command = [
+        cluster.kubectl_path,
+        f"--kubeconfig={cluster.server.admin_kubeconfig}",
+        "--namespace=etcd-dr",
+        f"--as={user}",
+    ]
     result = subprocess.run([*command, "auth", "can-i", *request], capture_output=True, text=True, check=False)
     assert result.stdout.startswith(("yes", "no")), result.stderr
     return result.returncode == 0
 
 
-def test_named_approvers_replace_the_admin_role(site: Site, release: tuple[str | Path, ...]) -> None:
+def test_named_approvers_replace_the_admin_role(cluster: HelmCluster, release: tuple[str | Path, ...]) -> None:
     for role in ("admin", "edit"):
-        site.ask("-n", "etcd-dr", "create", "rolebinding", role, f"--clusterrole={role}", f"--user={role}-user")
+        cluster.kubectl("-n", "etcd-dr", "create", "rolebinding", role, f"--clusterrole={role}", f"--user={role}-user")
     approvers = '[{"kind": "User", "name": "alice"}, {"kind": "ServiceAccount", "name": "bot", "namespace": "ci"}]'
 
-    site.helm("install", *release, "--values", PODS)
+    cluster.helm("install", *release, "--values", PODS)
 
-    wait_for("the aggregated permission", lambda: is_allowed(site, "admin-user", *APPROVE), seconds=120)
-    assert not is_allowed(site, "edit-user", *APPROVE)
-    assert not is_allowed(site, "alice", *APPROVE)
+    wait_for("the aggregated permission", lambda: is_allowed(cluster, "admin-user", *APPROVE), seconds=120)
+    assert not is_allowed(cluster, "edit-user", *APPROVE)
+    assert not is_allowed(cluster, "alice", *APPROVE)
 
-    site.helm("upgrade", *release, "--reuse-values", f"--set-json=recovery.approvers={approvers}")
+    cluster.helm("upgrade", *release, "--reuse-values", f"--set-json=recovery.approvers={approvers}")
 
-    wait_for("the revoked permission", lambda: not is_allowed(site, "admin-user", *APPROVE), seconds=120)
-    assert is_allowed(site, "alice", *APPROVE)
-    assert is_allowed(site, "system:serviceaccount:ci:bot", *APPROVE)
-    assert not is_allowed(site, "alice", *APPROVE, "--namespace=apisix")
-    assert not is_allowed(site, "system:serviceaccount:etcd-dr:etcd-dr", *APPROVE)
+    wait_for("the revoked permission", lambda: not is_allowed(cluster, "admin-user", *APPROVE), seconds=120)
+    assert is_allowed(cluster, "alice", *APPROVE)
+    assert is_allowed(cluster, "system:serviceaccount:ci:bot", *APPROVE)
+    assert not is_allowed(cluster, "alice", *APPROVE, "--namespace=apisix")
+    assert not is_allowed(cluster, "system:serviceaccount:etcd-dr:etcd-dr", *APPROVE)
     # docs/security.md warns that `edit` can still act as the operator.
-    assert is_allowed(site, "edit-user", "impersonate", "serviceaccounts/etcd-dr")
+    assert is_allowed(cluster, "edit-user", "impersonate", "serviceaccounts/etcd-dr")
 
 
 def test_monitoring_objects_are_skipped_in_a_cluster_without_their_crds(
-    site: Site, release: tuple[str | Path, ...]
+    cluster: HelmCluster, release: tuple[str | Path, ...]
 ) -> None:
-    notes = site.helm("install", *release, "--values", KUBEADM)
+    notes = cluster.helm("install", *release, "--values", KUBEADM)
 
-    assert "apiVersion: monitoring.coreos.com" not in site.helm("get", "manifest", "etcd-dr")
+    assert "apiVersion: monitoring.coreos.com" not in cluster.helm("get", "manifest", "etcd-dr")
     assert "No alerts are installed" in notes
     assert "No ServiceMonitor is installed" in notes
 
 
-def test_upgrade_reuses_values_that_lack_the_approvers(site: Site, release: tuple[str | Path, ...]) -> None:
+def test_upgrade_reuses_values_that_lack_the_approvers(cluster: HelmCluster, release: tuple[str | Path, ...]) -> None:
     """`--reuse-values` also reuses the defaults of the installed chart."""
     values_file = Path(release[1]) / "values.yaml"
     older_defaults = yaml.safe_load(values_file.read_text())
     del older_defaults["recovery"]["approvers"]
     values_file.write_text(yaml.safe_dump(older_defaults))
-    site.helm("install", *release, "--values", PODS)
+    cluster.helm("install", *release, "--values", PODS)
     shutil.copy(CHART / "values.yaml", values_file)
 
-    site.helm("upgrade", *release, "--reuse-values")
+    cluster.helm("upgrade", *release, "--reuse-values")
 
-    labels = site.get("clusterrole", "etcd-dr-etcd-dr-approve")["metadata"]["labels"]
+    labels = cluster.get("clusterrole", "etcd-dr-etcd-dr-approve")["metadata"]["labels"]
     assert labels["rbac.authorization.k8s.io/aggregate-to-admin"] == "true"
 
 
 def test_documented_commands_delete_everything_that_uninstall_leaves(
-    site: Site, release: tuple[str | Path, ...]
+    cluster: HelmCluster, release: tuple[str | Path, ...]
 ) -> None:
     for secret in ("etcd-client", "etcd-dr-store"):
-        site.ask("-n", "etcd-dr", "create", "secret", "generic", secret)
-    site.helm("install", *release, "--values", PODS, "--set=signing.create=true")
-    create_lease(site)
+        cluster.kubectl("-n", "etcd-dr", "create", "secret", "generic", secret)
+    cluster.helm("install", *release, "--values", PODS, "--set=signing.create=true")
+    create_lease(cluster)
     page = (PROJECT / "docs" / "how-to" / "uninstall.md").read_text(encoding="utf-8")
     section = page.partition("## Uninstall a Helm release")[2].partition("\n## ")[0]
 
-    site.helm("uninstall", "etcd-dr")
+    cluster.helm("uninstall", "etcd-dr")
     for command in re.findall(r"^ +kubectl (.*)$", section, re.MULTILINE):
-        site.ask(*shlex.split(command.replace("kube-system", "etcd-dr")))
+        cluster.kubectl(*shlex.split(command.replace("kube-system", "etcd-dr")))
 
-    wait_for("the removal of all objects", lambda: not remaining_objects(site), seconds=120)
+    wait_for("the removal of all objects", lambda: not remaining_objects(cluster), seconds=120)
 
 
-def create_lease(site: Site) -> None:
+def create_lease(cluster: HelmCluster) -> None:
     """Create the Lease of a cluster in the same way as the operator."""
-    api = open_api(kubeconfig=site.server.admin_kubeconfig, namespace="etcd-dr")
+    api = open_api(kubeconfig=cluster.server.admin_kubeconfig, namespace="etcd-dr")
     try:
         KubernetesLeases(api, group="etcd-dr", clusters=["apisix"], seconds=60).put(LeaseRecord("apisix"))
     finally:
         api.close()
 
 
-def remaining_objects(site: Site) -> list[str]:
+def remaining_objects(cluster: HelmCluster) -> list[str]:
     kinds = "all,secrets,configmaps,serviceaccounts,leases,pvc,roles,rolebindings,networkpolicies,crds,clusterroles"
-    names = site.ask("-n", "etcd-dr", "get", kinds, "-o", "name").stdout.split()
+    names = cluster.kubectl("-n", "etcd-dr", "get", kinds, "-o", "name").stdout.split()
     return [name for name in names if "etcd" in name]

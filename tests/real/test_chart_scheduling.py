@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from real.chart_rig import KUBEADM, Chart, Manifest, Said
+from real.chart_rig import KUBEADM, Chart, Manifest, Overrides
 
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 MASTER = "node-role.kubernetes.io/master"
@@ -50,14 +50,14 @@ def _tolerates(pod: Manifest, key: str, effect: str) -> bool:
     )
 
 
-def accepts_pods(chart: Chart, node: Node, values: Said | None = None) -> bool:
+def accepts_pods(chart: Chart, node: Node, values: Overrides | None = None) -> bool:
     """Return whether the node accepts the operator's pod, and check that the same is true for the test pod."""
-    rendered = chart.rendered(KUBEADM, values)
+    rendered = chart.render(KUBEADM, values)
     assert node.accepts(rendered["Pod"][0]["spec"]) is node.accepts(rendered.pod)
     return node.accepts(rendered.pod)
 
 
-def required_node_affinity(*terms: Manifest) -> Said:
+def required_node_affinity(*terms: Manifest) -> Overrides:
     return {"affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms": terms}
 
 
@@ -118,7 +118,7 @@ def test_other_affinity_rules_are_kept(chart: Chart) -> None:
     pod_affinity = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}
     node_affinity = {"preferredDuringSchedulingIgnoredDuringExecution": preferred}
 
-    rendered = chart.rendered(KUBEADM, {"affinity": {"nodeAffinity": node_affinity, "podAffinity": pod_affinity}})
+    rendered = chart.render(KUBEADM, {"affinity": {"nodeAffinity": node_affinity, "podAffinity": pod_affinity}})
 
     assert rendered.pod["affinity"]["podAffinity"] == pod_affinity
     assert rendered.pod["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] == preferred

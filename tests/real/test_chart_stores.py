@@ -60,8 +60,10 @@ def exported_variables(notes: str) -> dict[str, str]:
         ("gcs", BUCKET, {"credentials_file": "service-account.json"}),
     ],
 )
-def test_store_reads_the_default_keys_of_its_own_secret(chart, kind, settings, expected_keys):
-    rendered = chart.rendered(COPIES, {"config.stores[1]": {"name": "offsite", kind: settings}})
+def test_store_reads_the_default_keys_of_its_own_secret(
+    chart: Chart, kind: str, settings: dict[str, Any], expected_keys: dict[str, Any]
+) -> None:
+    rendered = chart.render(COPIES, {"config.stores[1]": {"name": "offsite", kind: settings}})
 
     store = pod_config(rendered).store("offsite").settings
     assert {setting: getattr(store, setting).name for setting in expected_keys} == expected_keys
@@ -69,25 +71,23 @@ def test_store_reads_the_default_keys_of_its_own_secret(chart, kind, settings, e
 
 
 @pytest.mark.parametrize("setting", ["sas_token_file", "connection_string_file"])
-def test_explicit_azure_credential_replaces_the_account_key(chart, setting):
+def test_explicit_azure_credential_replaces_the_account_key(chart: Chart, setting: str) -> None:
     path = Path("/etc/etcd-dr/credentials/backups/custom")
 
-    rendered = chart.rendered(AZURE, {"config.stores[0].azure": {**CONTAINER, setting: str(path)}})
+    rendered = chart.render(AZURE, {"config.stores[0].azure": {**CONTAINER, setting: str(path)}})
 
     assert pod_config(rendered).store("backups").azure.credential_paths == (path,)
     assert volume_of(rendered, path)["secret"]["secretName"] == "etcd-dr-azure"
 
 
-def test_shared_secret_applies_only_to_s3_stores_without_their_own(chart):
+def test_shared_secret_applies_only_to_s3_stores_without_their_own(chart: Chart) -> None:
     stores = [
         {"name": "backups", "s3": {"bucket": "company-backups"}},
         {"name": "offsite", "s3": BUCKET},
         {"name": "cloud", "azure": CONTAINER},
     ]
 
-    rendered = chart.rendered(
-        KUBEADM, {"config.stores": stores, "storeCredentials.stores.offsite.existingSecret": "own"}
-    )
+    rendered = chart.render(KUBEADM, {"config.stores": stores, "storeCredentials.stores.offsite.existingSecret": "own"})
 
     main, offsite, cloud = pod_config(rendered).stores
     assert volume_of(rendered, main.s3.access_key_file)["secret"]["secretName"] == "etcd-dr-store"
@@ -96,12 +96,12 @@ def test_shared_secret_applies_only_to_s3_stores_without_their_own(chart):
 
 
 @pytest.mark.parametrize("entries", [None, {"removed": None}])
-def test_null_entries_do_not_change_the_release(chart, entries):
-    assert chart.rendered(KUBEADM, {"storeCredentials.stores": entries}) == chart.rendered(KUBEADM)
+def test_null_entries_do_not_change_the_release(chart: Chart, entries: dict[str, None] | None) -> None:
+    assert chart.render(KUBEADM, {"storeCredentials.stores": entries}) == chart.render(KUBEADM)
 
 
-def test_each_store_has_its_own_ca_bundle(chart):
-    rendered = chart.rendered(COPIES, {"storeCredentials.stores.offsite.ca": {"secretName": "tls", "key": "root.pem"}})
+def test_each_store_has_its_own_ca_bundle(chart: Chart) -> None:
+    rendered = chart.render(COPIES, {"storeCredentials.stores.offsite.ca": {"secretName": "tls", "key": "root.pem"}})
 
     local, offsite = pod_config(rendered).stores
     secret = volume_of(rendered, offsite.azure.ca_file)["secret"]
@@ -110,28 +110,26 @@ def test_each_store_has_its_own_ca_bundle(chart):
     assert secret["items"] == [{"key": "root.pem", "path": offsite.azure.ca_file.name}]
 
 
-def test_pod_can_start_without_the_secret_of_a_copy(chart):
-    rendered = chart.rendered(COPIES)
+def test_pod_can_start_without_the_secret_of_a_copy(chart: Chart) -> None:
+    rendered = chart.render(COPIES)
 
     local, offsite = pod_config(rendered).stores
     assert volume_of(rendered, offsite.azure.account_key_file)["secret"]["optional"] is True
     assert "optional" not in volume_of(rendered, local.s3.access_key_file)["secret"]
 
 
-def test_single_copy_does_not_need_a_list(chart):
-    rendered = chart.rendered(
-        COPIES, {"config.clusters[0].copies": {"store": "offsite", "retention": {"keep_daily": 9}}}
-    )
+def test_single_copy_does_not_need_a_list(chart: Chart) -> None:
+    rendered = chart.render(COPIES, {"config.clusters[0].copies": {"store": "offsite", "retention": {"keep_daily": 9}}})
 
     [target] = resolve_all(pod_config(rendered))
     assert [(copy.name, copy.retention.keep_daily) for copy in target.copies] == [("offsite", 9)]
 
 
-def test_azure_pod_label_is_added_only_if_a_store_uses_workload_identity(chart):
+def test_azure_pod_label_is_added_only_if_a_store_uses_workload_identity(chart: Chart) -> None:
     without_secret = {"config.stores[0].azure": CONTAINER, "storeCredentials.stores.backups": None}
 
     def label(overrides: dict[str, Any]) -> str | None:
-        [deployment] = chart.rendered(AZURE, overrides)["Deployment"]
+        [deployment] = chart.render(AZURE, overrides)["Deployment"]
         return deployment["spec"]["template"]["metadata"]["labels"].get("azure.workload.identity/use")
 
     assert label(without_secret | AZURE_ANNOTATION) == "true"
@@ -183,8 +181,8 @@ def test_azure_pod_label_is_added_only_if_a_store_uses_workload_identity(chart):
         ),
     ],
 )
-def test_invalid_copies_and_credentials_are_rejected(chart, overrides, message):
-    assert message in chart.complaint(COPIES, overrides)
+def test_invalid_copies_and_credentials_are_rejected(chart: Chart, overrides: dict[str, Any], message: str) -> None:
+    assert message in chart.render_error(COPIES, overrides)
 
 
 @pytest.mark.parametrize(
@@ -197,15 +195,15 @@ def test_invalid_copies_and_credentials_are_rejected(chart, overrides, message):
         ("container", "backups?sig=hunter2"),
     ],
 )
-def test_azure_secret_in_the_values_is_rejected_and_not_printed(chart, setting, value):
-    error = chart.complaint(AZURE, {"config.stores[0].azure": {**CONTAINER, setting: value}})
+def test_azure_secret_in_the_values_is_rejected_and_not_printed(chart: Chart, setting: str, value: str) -> None:
+    error = chart.render_error(AZURE, {"config.stores[0].azure": {**CONTAINER, setting: value}})
 
     assert setting in error
     assert "hunter2" not in error
 
 
-def test_shared_secret_that_no_store_would_use_is_rejected(chart):
-    error = chart.complaint(KUBEADM, {"config.stores[0]": {"name": "backups", "gcs": BUCKET}})
+def test_shared_secret_that_no_store_would_use_is_rejected(chart: Chart) -> None:
+    error = chart.render_error(KUBEADM, {"config.stores[0]": {"name": "backups", "gcs": BUCKET}})
 
     assert "set storeCredentials.stores.backups.secretName: etcd-dr-store" in error
 
@@ -213,15 +211,17 @@ def test_shared_secret_that_no_store_would_use_is_rejected(chart):
 @pytest.mark.parametrize(
     ("example", "variable"), [(AZURE, "AZURE_STORAGE_KEY"), (GCS, "GOOGLE_APPLICATION_CREDENTIALS")]
 )
-def test_restore_command_in_the_notes_selects_the_store_of_the_release(chart, example, variable):
+def test_restore_command_in_the_notes_selects_the_store_of_the_release(
+    chart: Chart, example: Path, variable: str
+) -> None:
     notes = release_notes(chart, yaml.safe_load(example.read_text()))
 
     [url] = shlex.split(re.search(r"etcd-dr restore --store (\S+)", notes)[1])
-    assert location_of(parse_store_url(url)) == location_of(pod_config(chart.rendered(example)).store("backups"))
+    assert location_of(parse_store_url(url)) == location_of(pod_config(chart.render(example)).store("backups"))
     assert list(exported_variables(notes)) == [variable]
 
 
-def test_variables_in_the_notes_supply_separate_credentials_for_every_store(chart):
+def test_variables_in_the_notes_supply_separate_credentials_for_every_store(chart: Chart) -> None:
     values = yaml.safe_load(COPIES.read_text())
     values["config"]["stores"].append({"name": "second-site", "s3": BUCKET})
     values["config"]["clusters"][0]["copies"].append({"store": "second-site"})
@@ -242,7 +242,7 @@ def test_variables_in_the_notes_supply_separate_credentials_for_every_store(char
 @pytest.mark.parametrize(
     ("host_network", "warning"), [(True, "uses the node's service account"), (False, "needs the Kubernetes API")]
 )
-def test_notes_state_the_limits_of_workload_identity(chart, host_network, warning):
+def test_notes_state_the_limits_of_workload_identity(chart: Chart, host_network: bool, warning: str) -> None:
     values = yaml.safe_load(GCS.read_text())
     del values["storeCredentials"]
     values["config"]["stores"][0]["gcs"] = BUCKET

@@ -1,7 +1,4 @@
-"""Values beyond the kept renderings: what they change, and which are refused before anything is installed.
-
-A row is what is put over an example, and what comes of it.
-"""
+"""Checks how overrides of the example values change the manifests, and which values the chart rejects."""
 
 from __future__ import annotations
 
@@ -14,10 +11,10 @@ import pytest
 import yaml
 
 from etcd_dr.config.load import parse_config
-from real.chart_rig import ALONE, CHART, EVERYTHING, KUBEADM, TALOS, Chart, Said
+from real.chart_rig import ALL_VALUES, CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, Overrides
 
 PKI = "/etc/etcd-dr/pki"
-SMALLEST = """\
+MINIMAL_VALUES = """\
 config:
   clusters:
     - {name: prod, store: backups, schedule: {cron: "@hourly"}, etcd: {endpoints: "https://10.0.0.1:2379"}}
@@ -30,259 +27,300 @@ storeCredentials: {secretName: etcd-dr-store}
 
 
 @pytest.fixture
-def smallest(tmp_path: Path) -> Path:
+def minimal_values(tmp_path: Path) -> Path:
     path = tmp_path / "smallest.yaml"
-    path.write_text(SMALLEST, encoding="utf-8")
+    path.write_text(MINIMAL_VALUES, encoding="utf-8")
     return path
 
 
 @pytest.mark.quick
-def test_eight_lines_are_enough(chart: Chart, smallest: Path) -> None:
-    """The files that the chart mounts by itself need not be named, and a list of one may be that one."""
-    values = yaml.safe_load(SMALLEST)["config"]
-    [cluster], [store], [recipient] = values["clusters"], values["stores"], values["encryption"]["recipients"]
+def test_minimal_values_are_sufficient(chart: Chart, minimal_values: Path) -> None:
+    """The chart fills in the paths of the files that it mounts, and accepts a single item in place of a list."""
+    values = yaml.safe_load(MINIMAL_VALUES)["config"]
+    [cluster] = values["clusters"]
+    [store] = values["stores"]
+    [recipient] = values["encryption"]["recipients"]
     single = {"config.clusters": cluster, "config.stores": store, "config.encryption.recipients": recipient}
 
-    config = chart.rendered(smallest).config
+    config = chart.render(minimal_values).config
 
     files = {"cacert": f"{PKI}/ca.crt", "cert": f"{PKI}/tls.crt", "key": f"{PKI}/tls.key"}
-    keys = {f"{each}_key_file": f"/etc/etcd-dr/store/{each}-key" for each in ("access", "secret")}
-    assert (config["clusters"][0]["etcd"], config["stores"][0]["s3"]) == (cluster["etcd"] | files, store["s3"] | keys)
-    assert chart.rendered(smallest, single).config["clusters"] == config["clusters"]
+    keys = {"access_key_file": "/etc/etcd-dr/store/access-key", "secret_key_file": "/etc/etcd-dr/store/secret-key"}
+    assert config["clusters"][0]["etcd"] == cluster["etcd"] | files
+    assert config["stores"][0]["s3"] == store["s3"] | keys
+    assert chart.render(minimal_values, single).config["clusters"] == config["clusters"]
 
 
-HOST = {"secretName": "", "hostPath": "/etc/kubernetes/pki/etcd"}
+HOST_PATH = {"secretName": "", "hostPath": "/etc/kubernetes/pki/etcd"}
+
+
+def test_certificate_paths_default_to_kubeadm_names_for_a_host_path(chart: Chart, minimal_values: Path) -> None:
+    etcd = chart.render(minimal_values, {"etcdCertificates": HOST_PATH}).config["clusters"][0]["etcd"]
+
+    assert etcd["cert"] == f"{PKI}/healthcheck-client.crt"
+    assert etcd["key"] == f"{PKI}/healthcheck-client.key"
+    assert etcd["cacert"] == f"{PKI}/ca.crt"
 
 
 @pytest.mark.parametrize(
-    ("said", "stem"),
+    "overrides",
     [
-        pytest.param({"etcdCertificates": HOST}, f"{PKI}/healthcheck-client", id="kubeadm's directory has other names"),
-        pytest.param({"config.clusters[0].etcd.endpoints": "http://127.0.0.1:2379"}, None, id="plain HTTP"),
-        pytest.param(
-            {"config.clusters[0].etcd.cacert": "/etc/ssl/certs/ca-certificates.crt"},
-            None,
-            id="an authority of one's own",
-        ),
-        pytest.param(
-            {"env": [{"name": "SSL_CERT_FILE", "value": f"{PKI}/ca.crt"}]}, None, id="other use of the directory"
-        ),
-        pytest.param({"etcdCertificates.secretName": ""}, None, id="no Secret"),
+        pytest.param({"config.clusters[0].etcd.endpoints": "http://127.0.0.1:2379"}, id="plain HTTP"),
+        pytest.param({"config.clusters[0].etcd.cacert": "/etc/ssl/certs/ca-certificates.crt"}, id="custom CA"),
+        pytest.param({"env": [{"name": "SSL_CERT_FILE", "value": f"{PKI}/ca.crt"}]}, id="other use of the directory"),
+        pytest.param({"etcdCertificates.secretName": ""}, id="no Secret"),
     ],
 )
-def test_certificate_is_named_unless_a_person_decided(chart: Chart, smallest: Path, said: Said, stem: str) -> None:
-    etcd = chart.rendered(smallest, said).config["clusters"][0]["etcd"]
+def test_certificate_paths_are_not_added_to_a_custom_setup(
+    chart: Chart, minimal_values: Path, overrides: Overrides
+) -> None:
+    etcd = chart.render(minimal_values, overrides).config["clusters"][0]["etcd"]
 
-    assert (etcd.get("cert"), etcd.get("key")) == (stem and f"{stem}.crt", stem and f"{stem}.key")
-    assert (etcd.get("cacert") == f"{PKI}/ca.crt") is bool(stem)
+    assert etcd.get("cert") is None
+    assert etcd.get("key") is None
+    assert etcd.get("cacert") != f"{PKI}/ca.crt"
 
 
 @pytest.mark.parametrize(
-    "said",
+    "overrides",
     [
-        pytest.param({"config.stores[0].s3.profile": "backups"}, id="a profile"),
+        pytest.param({"config.stores[0].s3.profile": "backups"}, id="AWS profile"),
         pytest.param(
-            {"env": {"AWS_SHARED_CREDENTIALS_FILE": "/etc/etcd-dr/store/credentials"}}, id="a file of credentials"
+            {"env": {"AWS_SHARED_CREDENTIALS_FILE": "/etc/etcd-dr/store/credentials"}}, id="shared credentials file"
         ),
-        pytest.param({"env": {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "word"}}, id="variables"),
+        pytest.param({"env": {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "word"}}, id="environment variables"),
         pytest.param({"config.stores[0].s3.ca_file": "/etc/etcd-dr/store/ca.crt"}, id="other use of the Secret"),
         pytest.param({"storeCredentials.secretName": ""}, id="no Secret"),
     ],
 )
-def test_no_credentials_are_named_where_a_person_decided(chart: Chart, smallest: Path, said: Said) -> None:
-    assert "access_key_file" not in chart.rendered(smallest, said).config["stores"][0]["s3"]
+def test_credential_paths_are_not_added_to_a_custom_setup(
+    chart: Chart, minimal_values: Path, overrides: Overrides
+) -> None:
+    assert "access_key_file" not in chart.render(minimal_values, overrides).config["stores"][0]["s3"]
 
 
-def test_sections_of_comments_alone_have_their_defaults(chart: Chart, smallest: Path, tmp_path: Path) -> None:
-    """YAML reads them as null, and helm then leaves the whole section out."""
+def test_null_sections_use_their_defaults(chart: Chart, minimal_values: Path, tmp_path: Path) -> None:
+    """A section that contains only comments is null in YAML, so Helm removes it together with its defaults."""
     values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
     kept = {"config", "etcdCertificates", "storeCredentials", "resources", "terminationGracePeriodSeconds"}
     (tmp_path / "empty.yaml").write_text("".join(f"{name}:\n" for name in values if name not in kept))
 
-    usual, bare = chart.rendered(smallest), chart.rendered(smallest, None, "--values", tmp_path / "empty.yaml")
+    default = chart.render(minimal_values)
+    with_nulls = chart.render(minimal_values, None, "--values", tmp_path / "empty.yaml")
 
-    assert (bare.keys(), bare["Service"]) == (usual.keys(), usual["Service"])
-    assert bare.container | {"env": ANY} == usual.container
+    assert with_nulls.keys() == default.keys()
+    assert with_nulls["Service"] == default["Service"]
+    assert with_nulls.container | {"env": ANY} == default.container
     # The digest covers the whole pod, in which a null scalar such as priorityClassName is omitted.
-    assert bare.env | {"POD_TEMPLATE_DIGEST": ANY} == usual.env
+    assert with_nulls.env | {"POD_TEMPLATE_DIGEST": ANY} == default.env
 
 
 MIRROR = {"global.imageRegistry": "mirror.example"}
 
 
 @pytest.mark.parametrize(
-    ("said", "repository", "image"),
+    ("overrides", "repository", "image"),
     [
-        pytest.param(MIRROR, "etcd-dr", "mirror.example/etcd-dr:1", id="a parent's registry before a bare name"),
-        pytest.param(MIRROR, "team/etcd-dr", "mirror.example/team/etcd-dr:1", id="and before a path"),
-        pytest.param(MIRROR, "own.example/etcd-dr", "own.example/etcd-dr:1", id="not before a host"),
-        pytest.param(MIRROR, "localhost:5000/etcd-dr", "localhost:5000/etcd-dr:1", id="nor before a port"),
+        pytest.param(MIRROR, "etcd-dr", "mirror.example/etcd-dr:1", id="global registry with a bare name"),
+        pytest.param(MIRROR, "team/etcd-dr", "mirror.example/team/etcd-dr:1", id="global registry with a path"),
+        pytest.param(MIRROR, "own.example/etcd-dr", "own.example/etcd-dr:1", id="repository already has a host"),
+        pytest.param(
+            MIRROR, "localhost:5000/etcd-dr", "localhost:5000/etcd-dr:1", id="repository already has a host and port"
+        ),
         pytest.param(
             {"image.registry": "own.example", "image.tag": 20261201},
             "a",
             "own.example/a:20261201",
-            id="a registry, and digits",
+            id="image registry and numeric tag",
         ),
         pytest.param(
-            {"image.registry": "own.example", **MIRROR}, "a/b", "mirror.example/a/b:1", id="the parent's goes first"
+            {"image.registry": "own.example", **MIRROR},
+            "a/b",
+            "mirror.example/a/b:1",
+            id="global registry takes precedence",
         ),
     ],
 )
-def test_image_is_named_as_in_other_charts(chart: Chart, said: Said, repository: str, image: str) -> None:
-    found = chart.rendered(KUBEADM, {"image.repository": repository, "image.tag": "1", **said})
+def test_image_values_follow_chart_conventions(chart: Chart, overrides: Overrides, repository: str, image: str) -> None:
+    rendered = chart.render(KUBEADM, {"image.repository": repository, "image.tag": "1", **overrides})
 
-    assert found.container["image"] == image
+    assert rendered.container["image"] == image
 
 
-def test_secrets_are_named_as_in_other_charts(chart: Chart) -> None:
-    """`existingSecret` is `secretName`; pull secrets are names or objects, also a parent's, and reach every pod."""
+def test_secret_values_follow_chart_conventions(chart: Chart) -> None:
+    """`existingSecret` is an alias of `secretName`. Pull secrets can be names or objects, and can be global."""
     sections = ["etcdCertificates", "storeCredentials", "page"]
-    said = {f"{each}.secretName": "" for each in sections} | {f"{each}.existingSecret": each for each in sections}
-    pulling = {"imagePullSecrets": ["registry", {"name": "other"}], "global": {"imagePullSecrets": ["registry"]}}
+    overrides = {f"{section}.secretName": "" for section in sections} | {
+        f"{section}.existingSecret": section for section in sections
+    }
+    pull_secrets = {"imagePullSecrets": ["registry", {"name": "other"}], "global": {"imagePullSecrets": ["registry"]}}
 
-    found = chart.rendered(KUBEADM, said | pulling)
+    rendered = chart.render(KUBEADM, overrides | pull_secrets)
 
-    assert [each["secret"]["secretName"] for each in found.pod["volumes"] if "secret" in each] == sections
-    for pod in (found.pod, found["Pod"][0]["spec"]):
+    assert [volume["secret"]["secretName"] for volume in rendered.pod["volumes"] if "secret" in volume] == sections
+    for pod in (rendered.pod, rendered["Pod"][0]["spec"]):
         assert pod["imagePullSecrets"] == [{"name": "registry"}, {"name": "other"}]
 
 
-def test_environment_is_text_however_it_is_written(chart: Chart) -> None:
-    """Kubernetes refuses numbers and true; a map is short for a list."""
-    key, others = {"secretKeyRef": {"name": "aws", "key": "id"}}, [{"secretRef": {"name": "aws"}}]
+def test_environment_values_from_lists_and_maps_become_strings(chart: Chart) -> None:
+    """Kubernetes rejects numbers and booleans."""
+    key = {"secretKeyRef": {"name": "aws", "key": "id"}}
+    env_from = [{"secretRef": {"name": "aws"}}]
     listed = [{"name": "GOGC", "value": 50}, {"name": "BIG", "value": 12345678}, {"name": "ID", "valueFrom": key}]
     mapped = {"REGION": "eu", "IS_OFF": True, "KEY": {"valueFrom": key}}
 
-    found = chart.rendered(KUBEADM, {"env": listed, "extraEnv": mapped, "envFrom": others})
+    rendered = chart.render(KUBEADM, {"env": listed, "extraEnv": mapped, "envFrom": env_from})
 
     expected = {"GOGC": "50", "BIG": "12345678", "ID": key, "REGION": "eu", "IS_OFF": "true", "KEY": key}
-    assert ({name: found.env[name] for name in expected}, found.container["envFrom"]) == (expected, others)
+    assert {name: rendered.env[name] for name in expected} == expected
+    assert rendered.container["envFrom"] == env_from
 
 
-def test_common_labels_are_on_everything_and_in_no_selector(chart: Chart) -> None:
-    """A selector cannot change; an object's own labels go before them."""
-    found = chart.rendered(EVERYTHING, {"commonLabels": {"team": "db", "tier": "x"}, "podLabels": {"tier": "control"}})
+def test_common_labels_apply_to_all_objects_but_not_to_selectors(chart: Chart) -> None:
+    """Selectors are immutable. Pod labels take precedence over common labels."""
+    rendered = chart.render(ALL_VALUES, {"commonLabels": {"team": "db", "tier": "x"}, "podLabels": {"tier": "control"}})
 
-    spec = found["Deployment"][0]["spec"]
-    assert {each["metadata"]["labels"]["team"] for kind in found.values() for each in kind} == {"db"}
+    spec = rendered["Deployment"][0]["spec"]
+    assert {manifest["metadata"]["labels"]["team"] for manifests in rendered.values() for manifest in manifests} == {
+        "db"
+    }
     assert spec["template"]["metadata"]["labels"].items() >= {"team": "db", "tier": "control"}.items()
     assert "team" not in spec["selector"]["matchLabels"]
 
 
-def test_pods_are_spread_as_asked(chart: Chart) -> None:
-    """A rule without a selector means the pods of this release; one's own selector or affinity stays."""
+def test_spread_constraints_and_affinity_are_configurable(chart: Chart) -> None:
+    """A constraint without a selector applies to the release's pods. Custom selectors and affinities are kept."""
     zone = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
-    own = {**zone, "labelSelector": {"matchLabels": {"a": "b"}}}
+    custom = {**zone, "labelSelector": {"matchLabels": {"a": "b"}}}
 
-    found = chart.rendered(KUBEADM, {"topologySpreadConstraints": [zone, own], "spread": "required"})
+    rendered = chart.render(KUBEADM, {"topologySpreadConstraints": [zone, custom], "spread": "required"})
 
-    selector = found["Deployment"][0]["spec"]["selector"]
-    assert found.pod["topologySpreadConstraints"] == [{**zone, "labelSelector": selector}, own]
-    assert "requiredDuringSchedulingIgnoredDuringExecution" in found.pod["affinity"]["podAntiAffinity"]
-    own_affinity = {"affinity": {"nodeAffinity": {}}}
-    assert chart.rendered(KUBEADM, own_affinity).pod["affinity"].keys() == {"nodeAffinity"}
-    assert chart.rendered(KUBEADM, own_affinity | {"onControlPlane": False}).pod["affinity"] == {"nodeAffinity": {}}
+    selector = rendered["Deployment"][0]["spec"]["selector"]
+    assert rendered.pod["topologySpreadConstraints"] == [{**zone, "labelSelector": selector}, custom]
+    assert "requiredDuringSchedulingIgnoredDuringExecution" in rendered.pod["affinity"]["podAntiAffinity"]
+    custom_affinity = {"affinity": {"nodeAffinity": {}}}
+    assert chart.render(KUBEADM, custom_affinity).pod["affinity"].keys() == {"nodeAffinity"}
+    assert chart.render(KUBEADM, custom_affinity | {"onControlPlane": False}).pod["affinity"] == {"nodeAffinity": {}}
 
 
-def test_security_contexts_lie_over_ours(chart: Chart) -> None:
-    """What is not said stays as strict as it is. OpenShift's restricted-v2 refuses any user and any group."""
-    said = {"podSecurityContext": {"runAsUser": None, "fsGroup": 2000}, "securityContext": {"runAsNonRoot": True}}
+def test_security_contexts_are_merged_with_the_defaults(chart: Chart) -> None:
+    """`fixedUser: false` is for OpenShift, whose restricted-v2 policy rejects a fixed user or group."""
+    overrides = {"podSecurityContext": {"runAsUser": None, "fsGroup": 2000}, "securityContext": {"runAsNonRoot": True}}
 
-    usual, found, chosen = (chart.rendered(KUBEADM, each) for each in (None, said, {"fixedUser": False}))
+    default = chart.render(KUBEADM)
+    rendered = chart.render(KUBEADM, overrides)
+    openshift = chart.render(KUBEADM, {"fixedUser": False})
 
     strict = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
-    assert found.pod["securityContext"] == strict | {"runAsGroup": 65532, "fsGroup": 2000}
-    assert found.container["securityContext"] == usual.container["securityContext"] | {"runAsNonRoot": True}
-    assert chosen.pod["securityContext"] == chosen["Pod"][0]["spec"]["securityContext"] == strict
+    assert rendered.pod["securityContext"] == strict | {"runAsGroup": 65532, "fsGroup": 2000}
+    assert rendered.container["securityContext"] == default.container["securityContext"] | {"runAsNonRoot": True}
+    assert openshift.pod["securityContext"] == openshift["Pod"][0]["spec"]["securityContext"] == strict
 
 
 @pytest.mark.parametrize(
-    ("said", "name"),
+    ("overrides", "name"),
     [
-        pytest.param({}, "copy", id="by the release"),
-        pytest.param({"leases": {"name": "both"}}, "both", id="as a person said"),
+        pytest.param({}, "copy", id="default"),
+        pytest.param({"leases": {"name": "both"}}, "both", id="explicit name"),
     ],
 )
-def test_two_releases_in_one_namespace_share_no_leases(chart: Chart, said: Said, name: str) -> None:
-    found = chart.rendered(KUBEADM, {"fullnameOverride": "copy", "config.kubernetes": said})
+def test_lease_name_defaults_to_the_release_name(chart: Chart, overrides: Overrides, name: str) -> None:
+    """Two releases in one namespace must not share leases by accident."""
+    rendered = chart.render(KUBEADM, {"fullnameOverride": "copy", "config.kubernetes": overrides})
 
-    assert parse_config(yaml.safe_dump(found.config), found.env, subject="the pod").kubernetes.leases.name == name
+    assert parse_config(yaml.safe_dump(rendered.config), rendered.env, subject="the pod").kubernetes.leases.name == name
 
 
 LEASES = {"config.kubernetes": {}}
-CLAIM = {"extraVolumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "a"}}]}
-AFTER = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
-IN_TURN = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
-BEFORE = {"type": "Recreate"}
+PVC = {"extraVolumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "a"}}]}
+START_NEW_POD_FIRST = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
+STOP_OLD_POD_FIRST = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
+RECREATE = {"type": "Recreate"}
 ONE_POD_PER_NODE = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname"}]}
 
 
 @pytest.mark.parametrize(
-    ("said", "replicas", "strategy"),
+    ("overrides", "replicas", "strategy"),
     [
-        pytest.param({"config.kubernetes": None}, 1, AFTER, id="no Kubernetes"),
-        pytest.param({"config.kubernetes": {"leases": {"enabled": False}}}, 1, AFTER, id="no leases"),
-        pytest.param(LEASES, 2, AFTER, id="leases"),
-        pytest.param({**LEASES, "replicas": 1}, 1, AFTER, id="one on wish"),
-        pytest.param({**LEASES, "replicas": 3}, 3, AFTER, id="three on wish"),
+        pytest.param({"config.kubernetes": None}, 1, START_NEW_POD_FIRST, id="no Kubernetes"),
+        pytest.param({"config.kubernetes": {"leases": {"enabled": False}}}, 1, START_NEW_POD_FIRST, id="no leases"),
+        pytest.param(LEASES, 2, START_NEW_POD_FIRST, id="leases"),
+        pytest.param({**LEASES, "replicas": 1}, 1, START_NEW_POD_FIRST, id="one replica requested"),
+        pytest.param({**LEASES, "replicas": 3}, 3, START_NEW_POD_FIRST, id="three replicas requested"),
         pytest.param(
-            {"extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}]}, 1, AFTER, id="a volume that two can mount"
+            {"extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}]},
+            1,
+            START_NEW_POD_FIRST,
+            id="shareable volume",
         ),
-        pytest.param({**LEASES, "spread": "required"}, 2, IN_TURN, id="a node for each"),
+        pytest.param({**LEASES, "spread": "required"}, 2, STOP_OLD_POD_FIRST, id="required spread"),
         pytest.param(
-            {**LEASES, "affinity": {"podAntiAffinity": ONE_POD_PER_NODE}}, 2, IN_TURN, id="a required anti-affinity"
+            {**LEASES, "affinity": {"podAntiAffinity": ONE_POD_PER_NODE}},
+            2,
+            STOP_OLD_POD_FIRST,
+            id="a required anti-affinity",
         ),
         pytest.param(
-            {**LEASES, "affinity": {"podAntiAffinity": {}}}, 2, AFTER, id="an affinity that allows one more pod"
+            {**LEASES, "affinity": {"podAntiAffinity": {}}},
+            2,
+            START_NEW_POD_FIRST,
+            id="an affinity that allows one more pod",
         ),
-        pytest.param({**LEASES, "hostNetwork": True}, 2, IN_TURN, id="the ports of the nodes"),
-        pytest.param({**LEASES, **CLAIM}, 2, IN_TURN, id="a claim"),
-        pytest.param({"hostNetwork": True}, 1, BEFORE, id="alone with the ports of the node"),
-        pytest.param(CLAIM, 1, BEFORE, id="alone with a claim"),
-        pytest.param({"strategy": BEFORE}, 1, BEFORE, id="a strategy of one's own"),
+        pytest.param({**LEASES, "hostNetwork": True}, 2, STOP_OLD_POD_FIRST, id="host network"),
+        pytest.param({**LEASES, **PVC}, 2, STOP_OLD_POD_FIRST, id="PVC"),
+        pytest.param({"hostNetwork": True}, 1, RECREATE, id="single replica with host network"),
+        pytest.param(PVC, 1, RECREATE, id="single replica with a PVC"),
+        pytest.param({"strategy": RECREATE}, 1, RECREATE, id="custom strategy"),
     ],
 )
-def test_replicas_follow_the_leases(chart: Chart, said: Said, replicas: int, strategy: dict[str, Any]) -> None:
-    """The old pod goes on until the new one is ready, wherever there is room for both; else another replica does."""
-    found = chart.rendered(ALONE, said)
+def test_chooses_the_replica_count_and_update_strategy(
+    chart: Chart, overrides: Overrides, replicas: int, strategy: dict[str, Any]
+) -> None:
+    """The old pod keeps running until the new pod is ready, unless the two cannot run at the same time."""
+    rendered = chart.render(HOST_CERTIFICATES, overrides)
 
-    spec = found["Deployment"][0]["spec"]
-    assert (spec["replicas"], spec["strategy"]) == (replicas, strategy)
-    assert found.pod["automountServiceAccountToken"] is (said.get("config.kubernetes") is not None)
-    assert ("PodDisruptionBudget" in found) is ("podAntiAffinity" in found.pod.get("affinity", {})) is (replicas > 1)
+    spec = rendered["Deployment"][0]["spec"]
+    assert spec["replicas"] == replicas
+    assert spec["strategy"] == strategy
+    assert rendered.pod["automountServiceAccountToken"] is (overrides.get("config.kubernetes") is not None)
+    assert ("PodDisruptionBudget" in rendered) is (replicas > 1)
+    assert ("podAntiAffinity" in rendered.pod.get("affinity", {})) is (replicas > 1)
 
 
 @pytest.mark.parametrize(
     ("secret", "ports"),
     [pytest.param("", ["metrics"], id="no token"), pytest.param("etcd-dr-page", ["metrics", "page"], id="a token")],
 )
-def test_status_page_is_on_the_network_only_when_it_asks_who_comes(chart: Chart, secret: str, ports: list[str]) -> None:
-    found = chart.rendered(KUBEADM, {"config.page": {"enabled": True}, "page.secretName": secret})
+def test_status_page_is_exposed_only_with_authentication(chart: Chart, secret: str, ports: list[str]) -> None:
+    rendered = chart.render(KUBEADM, {"config.page": {"enabled": True}, "page.secretName": secret})
 
-    assert [port["name"] for port in found["Service"][0]["spec"]["ports"]] == ports
-    assert secret or len(found["NetworkPolicy"][0]["spec"]["ingress"]) == 1
+    assert [port["name"] for port in rendered["Service"][0]["spec"]["ports"]] == ports
+    assert secret or len(rendered["NetworkPolicy"][0]["spec"]["ingress"]) == 1
 
 
 @pytest.mark.quick
-def test_pod_sees_the_signing_key_of_its_node_alone(chart: Chart) -> None:
-    """The file has the same name everywhere, and the configuration says it without being told."""
-    found = chart.rendered(TALOS, {"signing.secretName": "keys", "signing.nodes": ["cp1", "cp2"]})
+def test_pod_mounts_only_the_signing_key_of_its_node(chart: Chart) -> None:
+    """The key has the same path in every pod, and the chart adds that path to the configuration."""
+    rendered = chart.render(TALOS, {"signing.secretName": "keys", "signing.nodes": ["cp1", "cp2"]})
 
-    [mount] = [each for each in found.container["volumeMounts"] if each["name"] == "signing"]
-    [volume] = [each for each in found.pod["volumes"] if each["name"] == "signing"]
-    assert (mount["mountPath"], mount["subPathExpr"]) == ("/etc/etcd-dr/signing", "$(NODE_NAME)")
-    assert {each["path"] for each in volume["secret"]["items"]} == {"cp1/signing.key", "cp2/signing.key"}
-    assert found.config["trust"] == {"signing_key": "/etc/etcd-dr/signing/signing.key"}
-    assert "NODE_NAME" in found.env
+    [mount] = [mount for mount in rendered.container["volumeMounts"] if mount["name"] == "signing"]
+    [volume] = [volume for volume in rendered.pod["volumes"] if volume["name"] == "signing"]
+    assert mount["mountPath"] == "/etc/etcd-dr/signing"
+    assert mount["subPathExpr"] == "$(NODE_NAME)"
+    assert {item["path"] for item in volume["secret"]["items"]} == {"cp1/signing.key", "cp2/signing.key"}
+    assert rendered.config["trust"] == {"signing_key": "/etc/etcd-dr/signing/signing.key"}
+    assert "NODE_NAME" in rendered.env
 
 
-KEY = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
-CLUSTER, STORE, TOLD = "config.clusters[0]", "config.stores[0]", "config.notifications"
+RECIPIENT = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
+CLUSTER = "config.clusters[0]"
+STORE = "config.stores[0]"
+NOTIFICATIONS = "config.notifications"
 TALOS_ONLY = {"name": "prod", "store": "backups", "talos": {}}
 
 
 @pytest.mark.parametrize(
-    "said",
+    "overrides",
     [
         pytest.param({"replicas": 0, "service.port": 70000, "metrics.prometheusRule.staleIntervals": 0}, id="ranges"),
         pytest.param(
@@ -295,7 +333,7 @@ TALOS_ONLY = {"name": "prod", "store": "backups", "talos": {}}
             id="typos",
         ),
         pytest.param({"recovery.approvers": [{"kind": "Group"}]}, id="an approver without a name"),
-        pytest.param({"podDisruptionBudget.minAvailable": 1}, id="what other charts have"),
+        pytest.param({"podDisruptionBudget.minAvailable": 1}, id="setting from other charts"),
         pytest.param(
             {"config.cluster": [], "config.kubernetes.lease": False, "config.encryption.recipient": "a"},
             id="typos in sections",
@@ -307,10 +345,10 @@ TALOS_ONLY = {"name": "prod", "store": "backups", "talos": {}}
         pytest.param({f"{STORE}.s3.bukcet": "b", "config.kubernetes.records": -1}, id="deep in the configuration"),
     ],
 )
-def test_helm_names_each_wrong_value(chart: Chart, said: Said) -> None:
-    complaint = chart.complaint(KUBEADM, said)
+def test_schema_error_lists_every_invalid_key(chart: Chart, overrides: Overrides) -> None:
+    error = chart.render_error(KUBEADM, overrides)
 
-    assert [key for key in said if not re.search(rf"\b{key.rpartition('.')[2]}\b", complaint)] == []
+    assert [key for key in overrides if not re.search(rf"\b{key.rpartition('.')[2]}\b", error)] == []
 
 
 @pytest.mark.parametrize(
@@ -326,7 +364,7 @@ def test_helm_names_each_wrong_value(chart: Chart, said: Said) -> None:
 def test_error_for_an_unknown_key_has_its_path_and_the_valid_keys(
     chart: Chart, misspelled_path: str, valid_key: str
 ) -> None:
-    error = chart.complaint(KUBEADM, {misspelled_path: {"nested": 1}})
+    error = chart.render_error(KUBEADM, {misspelled_path: {"nested": 1}})
 
     problem, _, valid_keys = error.partition("Valid keys:")
     assert "/".join(re.findall(r"\w+", misspelled_path)) in problem
@@ -341,7 +379,7 @@ def test_lint_fails_for_an_unknown_key(chart: Chart) -> None:
     assert "Valid keys:" in result.stdout
 
 
-REFUSED = [
+INVALID_VALUES = [
     ({"etcdCertificates.hostPath": "/etc/pki"}, "not both"),
     ({"page.ingress.enabled": True}, "requires a status page with authentication"),
     ({"image.tag": 1.1}, "must be a string; quote it"),
@@ -359,9 +397,15 @@ REFUSED = [
         {"config.clusters": [{**TALOS_ONLY, "changes": {"enabled": True}}]},
         "cannot be recorded through the Talos machine API",
     ),
-    ({TOLD: [{"name": "pager", "format": "pagerduty"}]}, f"{TOLD}[0] has format: pagerduty; set routing_key_file"),
-    ({TOLD: [{"name": "chat", "url_file": "/u", "clusters": ["pord"]}]}, f'{TOLD}[0].clusters lists "pord"'),
-    ({TOLD: [{"name": "chat", "url": "hooks.example.com"}]}, f"{TOLD}[0].url is not"),
+    (
+        {NOTIFICATIONS: [{"name": "pager", "format": "pagerduty"}]},
+        f"{NOTIFICATIONS}[0] has format: pagerduty; set routing_key_file",
+    ),
+    (
+        {NOTIFICATIONS: [{"name": "chat", "url_file": "/u", "clusters": ["pord"]}]},
+        f'{NOTIFICATIONS}[0].clusters lists "pord"',
+    ),
+    ({NOTIFICATIONS: [{"name": "chat", "url": "hooks.example.com"}]}, f"{NOTIFICATIONS}[0].url is not"),
     ({f"{CLUSTER}.name": "Prod Cluster"}, f'{CLUSTER}.name "Prod Cluster" is not a valid cluster name; use'),
     (
         {f"{CLUSTER}.schedule.cron": "every hour"},
@@ -394,7 +438,7 @@ REFUSED = [
     ({f"{CLUSTER}.health": {"thresholds": {"ca_warning": 90}}}, "ca_warning"),
     ({"config.encryption.recipients": ["age1qth..."]}, "config.encryption.recipients[0] is not a valid recipient"),
     (
-        {"config.encryption.recipients": [KEY.replace("2gk", "2gh")]},
+        {"config.encryption.recipients": [RECIPIENT.replace("2gk", "2gh")]},
         "config.encryption.recipients[0] has an invalid checksum",
     ),
     ({"config.encryption": {"recipients": []}}, "config.encryption.recipients is required"),
@@ -434,86 +478,101 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("said", "complaint"), REFUSED, ids=str)
-def test_refusal_names_the_place_and_says_what_to_write(chart: Chart, said: Said, complaint: str) -> None:
-    assert complaint in chart.complaint(KUBEADM, said)
+@pytest.mark.parametrize(("overrides", "error"), INVALID_VALUES, ids=str)
+def test_rejects_invalid_values_with_an_actionable_error(chart: Chart, overrides: Overrides, error: str) -> None:
+    assert error in chart.render_error(KUBEADM, overrides)
 
 
-def test_every_mistake_is_told_at_once(chart: Chart) -> None:
-    """Nobody mends one only to hear of the next. Of endpoints in one text only the wrong one is named."""
-    said = {f"{CLUSTER}.name": "A", f"{CLUSTER}.schedule.cron": "sometimes", "config.encryption": {"recipients": []}}
+def test_reports_all_errors_at_once(chart: Chart) -> None:
+    """For a comma-separated list of endpoints, the error quotes only the invalid endpoint."""
+    overrides = {
+        f"{CLUSTER}.name": "A",
+        f"{CLUSTER}.schedule.cron": "sometimes",
+        "config.encryption": {"recipients": []},
+    }
 
-    complaint = chart.complaint(KUBEADM, {**said, f"{CLUSTER}.etcd.endpoints": "https://10.0.0.1:2379, 10.0.0.2:2379"})
+    error = chart.render_error(
+        KUBEADM, {**overrides, f"{CLUSTER}.etcd.endpoints": "https://10.0.0.1:2379, 10.0.0.2:2379"}
+    )
 
-    assert complaint.count("\n- config.") == 4
-    assert f'{CLUSTER}.etcd.endpoints "10.0.0.2:2379" is not a valid etcd endpoint' in complaint
+    assert error.count("\n- config.") == 4
+    assert f'{CLUSTER}.etcd.endpoints "10.0.0.2:2379" is not a valid etcd endpoint' in error
 
 
-def test_secrets_in_the_wrong_place_are_not_repeated(chart: Chart) -> None:
-    """What helm prints lands in the log of a pipeline."""
-    said = {
+def test_errors_do_not_print_misplaced_secrets(chart: Chart) -> None:
+    """Helm's output often ends up in CI logs."""
+    overrides = {
         "config.encryption.recipients": ["AGE-SECRET-KEY-1HUNTER2"],
         f"{CLUSTER}.etcd.endpoints": ["https://root:hunter2@10.0.0.1:2379"],
         f"{CLUSTER}.etcd.key": "-----BEGIN PRIVATE KEY-----\nhunter2",
         f"{STORE}.s3.endpoint": "https://key:hunter2@minio:9000",
-        TOLD: [{"name": "chat", "url": "hooks.example.com/hunter2"}],
+        NOTIFICATIONS: [{"name": "chat", "url": "hooks.example.com/hunter2"}],
     }
 
-    complaint = chart.complaint(KUBEADM, said)
+    error = chart.render_error(KUBEADM, overrides)
 
-    assert [key for key in said if key not in complaint] == []
-    assert "hunter2" not in complaint.lower()
+    assert [key for key in overrides if key not in error] == []
+    assert "hunter2" not in error.lower()
 
 
 @pytest.mark.parametrize(
-    ("said", "complaint"),
+    ("overrides", "error"),
     [
-        pytest.param({"scratch.sizeLimit": "1Gi"}, "use at least 2Gi plus", id="a small volume"),
-        pytest.param({f"{CLUSTER}.changes.max_waiting_bytes": 9 << 30}, "use at least 10Gi plus", id="many changes"),
-        pytest.param({"scratch.medium": "Memory"}, "set a limit above 2Gi", id="a volume in memory"),
+        pytest.param({"scratch.sizeLimit": "1Gi"}, "use at least 2Gi plus", id="small volume"),
+        pytest.param({f"{CLUSTER}.changes.max_waiting_bytes": 9 << 30}, "use at least 10Gi plus", id="large buffer"),
+        pytest.param({"scratch.medium": "Memory"}, "set a limit above 2Gi", id="memory-backed volume"),
     ],
 )
-def test_changes_that_wait_for_the_store_have_room(chart: Chart, said: Said, complaint: str) -> None:
-    """A pod whose volume or memory is full is ended, and what waits there is in no store yet."""
-    assert complaint in chart.complaint(KUBEADM, {f"{CLUSTER}.changes.enabled": True, **said})
-    assert chart.template(KUBEADM, said).returncode == 0, "as it was before anything was recorded"
+def test_requires_enough_scratch_space_for_buffered_changes(chart: Chart, overrides: Overrides, error: str) -> None:
+    """A pod that exceeds its volume or memory limit is terminated, which loses the buffered changes."""
+    assert error in chart.render_error(KUBEADM, {f"{CLUSTER}.changes.enabled": True, **overrides})
+    assert chart.template(KUBEADM, overrides).returncode == 0, "the values must be valid if recording is disabled"
 
 
-ON_NODE, VAULT = "/etc/kubernetes/pki", {"vault.hashicorp.com/secret-volume-path": "/etc/etcd-dr/store"}
-MOUNTED = {"extraVolumes": [{"name": "pki", "hostPath": {"path": ON_NODE}}], f"{CLUSTER}.etcd.cacert": f"{ON_NODE}/a"}
-LATER = ["commonLabels", "envFrom", "strategy", "podSecurityContext", "securityContext", "topologySpreadConstraints"]
-TAKEN = [
+NODE_PKI = "/etc/kubernetes/pki"
+VAULT = {"vault.hashicorp.com/secret-volume-path": "/etc/etcd-dr/store"}
+MOUNTED = {"extraVolumes": [{"name": "pki", "hostPath": {"path": NODE_PKI}}], f"{CLUSTER}.etcd.cacert": f"{NODE_PKI}/a"}
+NEWER_SETTINGS = [
+    "commonLabels",
+    "envFrom",
+    "strategy",
+    "podSecurityContext",
+    "securityContext",
+    "topologySpreadConstraints",
+]
+VALID_VALUES = [
     {"config.encryption": {"enabled": False}, f"{CLUSTER}.changes.enabled": True},
-    {"config.encryption.recipients": [f" {KEY.upper()} "], f"{CLUSTER}.retention": {"keep_within": "180d"}},
+    {"config.encryption.recipients": [f" {RECIPIENT.upper()} "], f"{CLUSTER}.retention": {"keep_within": "180d"}},
     {"config.encryption": {"recipients_files": ["/usr/share/keys.txt"]}, f"{CLUSTER}.schedule": {"cron": "@every 6h"}},
     {"config.encryption": {"recipients": []}, "env": [{"name": "ETCD_DR_ENCRYPTION__ENABLED", "value": "false"}]},
     {f"{CLUSTER}.store": "later", "env": [{"name": "ETCD_DR_CLUSTERS__PROD__STORE", "value": "backups"}]},
     {f"{CLUSTER}.schedule": {"cron": "*/5 * * * *", "jitter": "4m 59s"}},
     {f"{CLUSTER}.schedule": {"cron": "0 0 31 2 MON"}, f"{CLUSTER}.etcd.cacert": "/etc/ssl/certs/ca-certificates.crt"},
     {f"{CLUSTER}.schedule": None, f"{CLUSTER}.verify": None, f"{CLUSTER}.etcd.endpoints": "https://a:1, https://b:1,"},
-    {**MOUNTED, "extraVolumeMounts": [{"name": "pki", "mountPath": f"{ON_NODE}/"}]},
+    {**MOUNTED, "extraVolumeMounts": [{"name": "pki", "mountPath": f"{NODE_PKI}/"}]},
     {"storeCredentials.secretName": "", "podAnnotations": VAULT},
     {"config.kubernetes.leases": {"duration": "60s", "renew_deadline": "40s"}},
-    {TOLD: [{"name": "chat", "url": "https://chat.example.com/hook", "clusters": "prod"}]},
-    {TOLD: [{"name": "pager", "format": "pagerduty", "routing_key_file": "/usr/share/key"}]},
+    {NOTIFICATIONS: [{"name": "chat", "url": "https://chat.example.com/hook", "clusters": "prod"}]},
+    {NOTIFICATIONS: [{"name": "pager", "format": "pagerduty", "routing_key_file": "/usr/share/key"}]},
     {f"{CLUSTER}.control_plane": {"platform": "systemd", "nodes": [{"name": "a"}], "ssh": {"identity_file": "~/id"}}},
     {f"{CLUSTER}.control_plane": {"platform": "static-pod", "nodes": [{"name": "Node1"}]}},
-    dict.fromkeys([*LATER, "resources"]),  # `helm upgrade --reuse-values` brings defaults that lack newer values
+    # `helm upgrade --reuse-values` reuses old defaults, which lack newer settings.
+    dict.fromkeys([*NEWER_SETTINGS, "resources"]),
 ]
 
 
-@pytest.mark.parametrize("said", TAKEN, ids=str)
-def test_what_the_program_takes_is_taken(chart: Chart, said: Said) -> None:
-    """Variables, further mounts and injectors may supply what `config` itself does not."""
-    done = chart.template(KUBEADM, said)
+@pytest.mark.parametrize("overrides", VALID_VALUES, ids=str)
+def test_accepts_values_that_etcd_dr_accepts(chart: Chart, overrides: Overrides) -> None:
+    """Environment variables, extra mounts and injectors can supply settings and files that `config` lacks."""
+    result = chart.template(KUBEADM, overrides)
 
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.quick
-def test_rendering_without_a_cluster_makes_no_signing_key(chart: Chart) -> None:
-    """Argo CD would change it with each rendering; the message has the commands that make it once."""
-    told = chart.complaint(TALOS, {"signing.create": True})
+def test_cannot_generate_a_signing_key_without_cluster_access(chart: Chart) -> None:
+    """Argo CD would generate a new key on every render, so the error shows how to create the key manually."""
+    error = chart.render_error(TALOS, {"signing.create": True})
 
-    assert "etcd-dr keygen --signing --to signing.key" in told
-    assert "kubectl -n etcd-dr create secret generic release-etcd-dr-signing --from-file=signing.key" in told
+    assert "etcd-dr keygen --signing --to signing.key" in error
+    assert "kubectl -n etcd-dr create secret generic release-etcd-dr-signing --from-file=signing.key" in error

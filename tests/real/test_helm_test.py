@@ -29,10 +29,13 @@ class Release:
     """Runs operators as the pods of a release, and its test script behind a load balancer."""
 
     def __init__(self, chart: Chart, etcd: LocalCluster, s3: WeedS3, directory: Path, stack: ExitStack) -> None:
-        rendered = chart.rendered(KUBEADM)
+        rendered = chart.render(KUBEADM)
         self._script = rendered["Pod"][0]["spec"]["containers"][0]["command"][-1]
         self._digest = rendered.env["POD_TEMPLATE_DIGEST"]
-        self._etcd, self._s3, self._directory, self._stack = etcd, s3, directory, stack
+        self._etcd = etcd
+        self._s3 = s3
+        self._directory = directory
+        self._stack = stack
 
     def start_pod(
         self, name: str, *, digest: str = "", credentials: S3Credentials = ADMIN, **s3: Any
@@ -79,7 +82,8 @@ def test_missing_bucket_fails_the_test_until_the_bucket_is_created(release: Rele
 
     failed = release.run_test(pod)
 
-    assert (failed.returncode, get(pod, "/readyz").status) == (1, 503)
+    assert failed.returncode == 1
+    assert get(pod, "/readyz").status == 503
     assert "the bucket does not exist" in failed.stderr
 
     s3_server.make_bucket("created-later")
@@ -105,7 +109,9 @@ def test_pod_with_a_misconfigured_store_is_unready_and_fails_the_test(
     result = release.run_test(pod)
 
     readiness = get(pod, "/readyz")
-    assert (result.returncode, readiness.status, get(pod, "/healthz").status) == (1, 503, 200)
+    assert result.returncode == 1
+    assert readiness.status == 503
+    assert get(pod, "/healthz").status == 200
     assert cause in result.stderr
     assert cause in readiness.body
 
@@ -117,7 +123,8 @@ def test_working_pod_of_the_previous_revision_does_not_pass_the_test(release: Re
     while_new_pod_is_pending = release.run_test(old)
     while_new_pod_is_unready = release.run_test(old, release.start_pod("new", bucket="misspelled"))
 
-    assert (while_new_pod_is_pending.returncode, while_new_pod_is_unready.returncode) == (1, 1)
+    assert while_new_pod_is_pending.returncode == 1
+    assert while_new_pod_is_unready.returncode == 1
     assert "the rollout is not complete" in while_new_pod_is_pending.stderr
     assert "the bucket does not exist" in while_new_pod_is_unready.stderr
 
@@ -134,10 +141,12 @@ def test_outage_fails_the_test_and_delays_only_new_pods(
     proxy.cut()
     running.wait_for(lambda: "the connection to the store failed" in get(running, "/storez").body, "outage", every=0.5)
 
-    assert (release.run_test(running).returncode, get(running, "/readyz").status) == (1, 200)
+    assert release.run_test(running).returncode == 1
+    assert get(running, "/readyz").status == 200
 
     assert running.stop() == 0
-    restarted, new = release.start_pod("first", **store), release.start_pod("second", **store)
+    restarted = release.start_pod("first", **store)
+    new = release.start_pod("second", **store)
     wait_for_status(restarted, "/readyz", 200)
     new.wait_for_event("store_check.failed")
 
@@ -153,12 +162,14 @@ def test_outage_fails_the_test_and_delays_only_new_pods(
     ids=["image", "secret", "placement"],
 )
 def test_digest_changes_with_the_pod_template(chart: Chart, values: dict[str, str]) -> None:
-    before, after = chart.rendered(KUBEADM), chart.rendered(KUBEADM, values)
+    before = chart.render(KUBEADM)
+    after = chart.render(KUBEADM, values)
 
     assert after.env["POD_TEMPLATE_DIGEST"] != before.env["POD_TEMPLATE_DIGEST"]
 
 
 def test_digest_restarts_no_pod_for_an_unrelated_value(chart: Chart) -> None:
-    before, after = chart.rendered(KUBEADM), chart.rendered(KUBEADM, {"replicas": 3})
+    before = chart.render(KUBEADM)
+    after = chart.render(KUBEADM, {"replicas": 3})
 
     assert after.env["POD_TEMPLATE_DIGEST"] == before.env["POD_TEMPLATE_DIGEST"]
