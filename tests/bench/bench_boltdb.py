@@ -1,17 +1,20 @@
-"""`etcd-dr snapshot status` against `etcdutl snapshot status`, on 1.3 GB of values and on three million small keys.
+"""Compares `etcd-dr snapshot status` with `etcdutl snapshot status`, for 1.3 GB of values and for 3 million small keys.
 
-Both are the commands that people type, as whole processes from start to exit, side by side in each round, each of them
-once as a table and once as JSON; the table has medians, and the processor time with it, also as a ratio. etcdutl 3.6 and later count
-live keys, 3.5 does not. The file is in the page cache, bytecode is compiled. A run beside which other processes took
-more than a tenth of a processor is made again, up to a limit, and standard error says how many stayed disturbed. Below the command stand the reader's own
-calls, each as a process without the command around it.
+Each round runs both commands with table output and with JSON output, and times the entire process. The file is in the
+page cache, and the bytecode is precompiled. The table shows medians. If other processes use more than 10% of a CPU
+during a run, the run is repeated, up to a limit. The number of runs that remained noisy is printed to stderr.
 
-Targets: time ratio at most 0.85 against the etcdutl of the file's version, private memory of all our processes at most
-200 MB. HashKV and the SHA-256 of the trailer are measured too; nobody else computes them from a file unchanged.
+The "library" rows call the database reader without the CLI. HashKV and the SHA-256 checksum are also measured, but have
+no baseline, because no other tool computes them without modifying the file.
 
-Seen beside 3.5.30: etcdutl 3.6.16 and 3.7.3 take 2.3 times as long on the large values, and 5 to 7 times on the small keys, with 200 to
-500 MB. Our checks of `--full` take 1.6 and 1.5 times as long as 3.5.30's status. With a load of 3 to 5 on two processors the command took
-1.1 to 1.25 times its time on the small keys.
+Targets: at most 0.85 times the time of the etcdutl that matches the file's version, and 200 MB of private memory.
+
+Measured against etcdutl 3.5.30:
+
+- etcdutl 3.6.16 and 3.7.3 also count live keys. They take 2.3 times as long for the large values, and 5 to 7 times as
+  long for the small keys, with 200 to 500 MB of memory.
+- `--full` takes 1.6 times as long for the large values, and 1.5 times as long for the small keys.
+- At a load average of 3 to 5 on two CPUs, etcd-dr takes 1.1 to 1.25 times as long for the small keys.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_boltdb.py [--rounds 5] [--only NAME] [--commands] [--smallest]
 """
@@ -30,112 +33,118 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.etcd_files import CHURNED, LARGE_VALUES, SMALL_KEYS, SMALLEST, Shape, snapshot_file
+from bench.etcd_files import CHURNED, LARGE_VALUES, SMALL_KEYS, SMALLEST, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
-from bench.processor_time import cpu_of_children, cpu_ratio
+from bench.processor_time import child_cpu_seconds, cpu_ratio
 from real.peers.local_cluster import EtcdBinaries, find_etcd_binaries, preferred_etcd_binaries
 
-TIME_TARGET = 0.85
-CALM_SHARE = 0.1
-TRIES = 8
+RATIO_TARGET = 0.85
+MAX_BACKGROUND_CPUS = 0.1
+MAX_ATTEMPTS = 8
 MEMORY_TARGET_MB = 200
-SHAPES = (LARGE_VALUES, SMALL_KEYS, CHURNED)
+DATASETS = (LARGE_VALUES, SMALL_KEYS, CHURNED)
 PACKAGE = Path(__file__).resolve().parents[2] / "operator" / "etcd_dr"
 
-_OURS = """
+_EXAMINE_SCRIPT = """
 import json, sys
 from pathlib import Path
-from etcd_dr.boltdb import examine, hash_kv
-call, path = sys.argv[1], Path(sys.argv[2])
-if call == "hash_kv":
-    answer = hash_kv(path)
-    print(json.dumps({"hash": answer.hash, "totalKey": None}))
-else:
-    options = {"examine": {}, "one process": {"workers": 1}, "proof": {"workers": 1, "with_hash_kv": True}}
-    options["proof and usage"] = options["proof"] | {"with_usage": True}
-    examination = examine(path, **options[call])
-    assert examination.is_intact, examination.findings
-    print(json.dumps({"hash": examination.status.status_hash, "totalKey": examination.status.live_key_count}))
+from etcd_dr.boltdb import examine
+examination = examine(Path(sys.argv[1]), **json.loads(sys.argv[2]))
+assert examination.is_intact, examination.findings
+print(examination.status.status_hash)
+"""
+_HASH_KV_SCRIPT = """
+import sys
+from pathlib import Path
+from etcd_dr.boltdb import hash_kv
+print(hash_kv(Path(sys.argv[1])).hash)
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """One command that says what a file holds."""
+    """A command to measure. `parse_hash` extracts the status hash from its output, if the hash is to be compared."""
 
     name: str
     command: tuple[str, ...]
-    says: str = "status"
+    parse_hash: Callable[[bytes], int] | None = None
 
 
-def contenders(file: Path, binaries: EtcdBinaries, newer: Sequence[EtcdBinaries]) -> list[Contender]:
-    """Return ours first, then etcdutl of the file's version, then what else there is."""
-    command = str(Path(sys.executable).with_name("etcd-dr"))
-    table = Contender("etcd-dr snapshot status", (command, "snapshot", "status", str(file)), "nothing")
-    as_json = Contender("etcd-dr snapshot status -o json", (*table.command, "-o", "json"), "command")
-    full = Contender("etcd-dr snapshot status --full -o json", (*as_json.command, "--full"), "command")
-    ours = [
-        Contender(
-            f"ours: {call}",
-            (sys.executable, "-c", _OURS, call, str(file)),
-            "hash_kv" if call == "hash_kv" else "status",
-        )
-        for call in ("examine", "one process", "proof", "proof and usage", "hash_kv")
+def build_contenders(file: Path, binaries: EtcdBinaries, newer: Sequence[EtcdBinaries]) -> list[Contender]:
+    """Return the commands to measure. The first is etcd-dr, and the second is the baseline."""
+    status = (str(Path(sys.executable).with_name("etcd-dr")), "snapshot", "status", str(file))
+
+    def etcdutl(tool: EtcdBinaries) -> Contender:
+        command = (str(tool.etcdutl), "snapshot", "status", str(file), "--write-out=json")
+        return Contender(f"etcdutl {tool.version}", command, _parse_etcdutl_hash)
+
+    def examine(name: str, **options: int) -> Contender:
+        return Contender(name, (sys.executable, "-c", _EXAMINE_SCRIPT, str(file), json.dumps(options)), int)
+
+    baseline = etcdutl(binaries)
+    return [
+        Contender("etcd-dr snapshot status -o json", (*status, "-o", "json"), _parse_etcd_dr_hash),
+        baseline,
+        Contender("etcd-dr snapshot status", status),
+        Contender(f"{baseline.name}, table", baseline.command[:-1]),
+        Contender("etcd-dr snapshot status --full -o json", (*status, "-o", "json", "--full"), _parse_etcd_dr_hash),
+        examine("library: examine"),
+        examine("library: one process", workers=1),
+        examine("library: verification", workers=1, with_hash_kv=True),
+        examine("library: verification and usage", workers=1, with_hash_kv=True, with_usage=True),
+        Contender("library: hash_kv", (sys.executable, "-c", _HASH_KV_SCRIPT, str(file))),
+        *map(etcdutl, newer),
     ]
-    theirs = [
-        Contender(f"etcdutl {tool.version}", (str(tool.etcdutl), "snapshot", "status", str(file), "--write-out=json"))
-        for tool in (binaries, *newer)
-    ]
-    their_table = Contender(f"{theirs[0].name}, table", theirs[0].command[:-1], "nothing")
-    return [as_json, theirs[0], table, their_table, full, *ours, *theirs[1:]]
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One run of one contender; `status_hash` is None where it was not asked for, or not in a form to compare."""
+    """The measurements of one run. `status_hash` is None if the output has no comparable hash."""
 
     seconds: float
     cpu_seconds: float
     status_hash: int | None
-    foreign_share: float
-    """Processors that others used meanwhile."""
+    background_cpus: float
+    """The average number of CPUs that other processes used during the run."""
 
 
 def measure(contender: Contender) -> Run:
-    """Run a command. Memory is sampled in another run, at no cost to this one."""
-    cpu_before, busy_before, started = cpu_of_children(), busy_seconds(), time.perf_counter()
-    done = subprocess.run(contender.command, stdout=subprocess.PIPE, check=True)
-    seconds, cpu_seconds = time.perf_counter() - started, cpu_of_children() - cpu_before
-    foreign = (busy_seconds() - busy_before - cpu_seconds) / seconds
-    return Run(seconds, cpu_seconds, _status_hash(contender, done.stdout), foreign)
+    """Time a command. Memory is sampled in a separate run so that sampling does not affect the time."""
+    cpu_before = child_cpu_seconds()
+    busy_before = busy_seconds()
+    started = time.perf_counter()
+    result = subprocess.run(contender.command, stdout=subprocess.PIPE, check=True)
+    seconds = time.perf_counter() - started
+    cpu_seconds = child_cpu_seconds() - cpu_before
+    background_cpus = (busy_seconds() - busy_before - cpu_seconds) / seconds
+    status_hash = contender.parse_hash(result.stdout) if contender.parse_hash else None
+    return Run(seconds, cpu_seconds, status_hash, background_cpus)
 
 
-def measure_calmly(contender: Contender, *, tries: int) -> Run:
-    """Run a command until nobody else was busy, or for so many times; return the calmest run."""
+def measure_when_idle(contender: Contender, *, attempts: int) -> Run:
+    """Repeat a command until the machine is otherwise idle, and return the run with the least background load."""
     runs = []
-    for _ in range(tries):
+    for _ in range(attempts):
         runs.append(measure(contender))
-        if runs[-1].foreign_share <= CALM_SHARE:
+        if runs[-1].background_cpus <= MAX_BACKGROUND_CPUS:
             break
-    return min(runs, key=lambda run: run.foreign_share)
+    return min(runs, key=lambda run: run.background_cpus)
 
 
 def busy_seconds() -> float:
-    """Return the processor seconds of everything on this machine since it started."""
+    """Return the total CPU time used on this machine since it booted."""
     user, nice, system, _idle, _iowait, irq, softirq, steal = map(
         int, Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]
     )
     return (user + nice + system + irq + softirq + steal) / os.sysconf("SC_CLK_TCK")
 
 
-def _status_hash(contender: Contender, answer: bytes) -> int | None:
-    match contender.says:
-        case "status":
-            return int(json.loads(answer)["hash"])
-        case "command":
-            return int(json.loads(answer)["status"]["status_hash"])
-        case _:
-            return None
+def _parse_etcdutl_hash(output: bytes) -> int:
+    return int(json.loads(output)["hash"])
+
+
+def _parse_etcd_dr_hash(output: bytes) -> int:
+    return int(json.loads(output)["status"]["status_hash"])
 
 
 def peak_memory(contender: Contender) -> int:
@@ -145,75 +154,89 @@ def peak_memory(contender: Contender) -> int:
     return memory.peak_bytes
 
 
-def bench(shape: Shape, found: Sequence[Contender], *, size_mb: float, rounds: int, tries: int) -> list[str]:
-    """Return the rows of one file."""
-    for contender in found[:2]:
-        measure(contender)  # the page cache is warm for all
-    runs: dict[str, list[Run]] = {contender.name: [] for contender in found}
+def bench(
+    dataset: Dataset, contenders: Sequence[Contender], *, size_mb: float, rounds: int, attempts: int
+) -> list[str]:
+    """Return the table rows for one dataset."""
+    for contender in contenders[:2]:
+        measure(contender)  # Warm the page cache.
+    runs: dict[str, list[Run]] = {contender.name: [] for contender in contenders}
     for _ in range(rounds):
-        for contender in found:
-            runs[contender.name].append(measure_calmly(contender, tries=tries))
-    hashes = {run.status_hash for every in runs.values() for run in every} - {None}
+        for contender in contenders:
+            runs[contender.name].append(measure_when_idle(contender, attempts=attempts))
+    hashes = {run.status_hash for command_runs in runs.values() for run in command_runs} - {None}
     if len(hashes) != 1:
         raise SystemExit(f"the hashes differ: {runs}")
-    disturbed = sum(run.foreign_share > CALM_SHARE for every in runs.values() for run in every)
-    print(f"{shape.name}: {disturbed} of {rounds * len(found)} runs were disturbed by others", file=sys.stderr)
-    reference = runs[found[1].name]
+    noisy = sum(run.background_cpus > MAX_BACKGROUND_CPUS for command_runs in runs.values() for run in command_runs)
+    print(
+        f"{dataset.name}: {noisy} of {rounds * len(contenders)} runs were affected by other processes", file=sys.stderr
+    )
+    reference = runs[contenders[1].name]
     return [
-        _row(shape, size_mb, contender, runs[contender.name], reference, peak_memory(contender)) for contender in found
+        _row(dataset, size_mb, contender, runs[contender.name], reference, peak_memory(contender))
+        for contender in contenders
     ]
 
 
-def _row(shape: Shape, size_mb: float, contender: Contender, runs: list[Run], reference: list[Run], memory: int) -> str:
+def _row(
+    dataset: Dataset, size_mb: float, contender: Contender, runs: list[Run], reference: list[Run], memory: int
+) -> str:
     seconds = [run.seconds for run in runs]
-    median, cpu = statistics.median(seconds), [run.cpu_seconds for run in runs]
+    median = statistics.median(seconds)
+    cpu = [run.cpu_seconds for run in runs]
     ratio = median / statistics.median(run.seconds for run in reference)
-    share = cpu_ratio(cpu, (run.cpu_seconds for run in reference))
+    relative_cpu = cpu_ratio(cpu, (run.cpu_seconds for run in reference))
     return (
-        f"| {shape.name}, {size_mb:.0f} MB | {contender.name} | {median:.2f} | {min(seconds):.2f} "
-        f"| {ratio:.2f} | {statistics.median(cpu):.2f} | {share:.2f} | {size_mb / median:.0f} | {memory / 1e6:.0f} |"
+        f"| {dataset.name}, {size_mb:.0f} MB | {contender.name} | {median:.2f} | {min(seconds):.2f} "
+        f"| {ratio:.2f} | {statistics.median(cpu):.2f} | {relative_cpu:.2f} | {size_mb / median:.0f} | {memory / 1e6:.0f} |"
     )
 
 
-def verdicts(rows: Sequence[str], is_target: Callable[[str], bool]) -> list[str]:
-    """Say for each file whether the targets were met by the command."""
-    said = []
+def check_targets(rows: Sequence[str], is_target: Callable[[str], bool]) -> list[str]:
+    """Return one line for each selected row that states whether it meets the targets."""
+    lines = []
     for row in filter(is_target, rows):
         cells = [cell.strip() for cell in row.strip("|").split("|")]
-        ratio, memory = float(cells[4]), float(cells[8])
-        good = ratio <= TIME_TARGET and memory <= MEMORY_TARGET_MB
-        said.append(f"{cells[0]}: ratio {ratio:.2f}, {memory:.0f} MB private: {'met' if good else 'MISSED'}")
-    return said
+        ratio = float(cells[4])
+        memory = float(cells[8])
+        is_met = ratio <= RATIO_TARGET and memory <= MEMORY_TARGET_MB
+        lines.append(f"{cells[0]}: ratio {ratio:.2f}, {memory:.0f} MB private: {'met' if is_met else 'MISSED'}")
+    return lines
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--only", help="name of one shape")
-    parser.add_argument("--commands", action="store_true", help="the two commands only, as JSON and as tables")
-    parser.add_argument("--smallest", action="store_true", help="one round on a tiny file, to see that all of it runs")
-    arguments = parser.parse_args()
-    shapes = [shape for shape in SHAPES if arguments.only in (None, shape.name)]
-    rounds, tries = arguments.rounds, TRIES
-    if arguments.smallest:
-        shapes, rounds, tries = [SMALLEST], 1, 1
-    compileall.compile_dir(PACKAGE, quiet=2)  # as an installed package is
+    parser.add_argument("--only", help="measure only the dataset with this name")
+    parser.add_argument(
+        "--commands", action="store_true", help="measure only the two commands, with JSON and table output"
+    )
+    parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
+    options = parser.parse_args()
+    datasets = [dataset for dataset in DATASETS if options.only in (None, dataset.name)]
+    rounds = options.rounds
+    attempts = MAX_ATTEMPTS
+    if options.smallest:
+        datasets = [SMALLEST]
+        rounds = 1
+        attempts = 1
+    compileall.compile_dir(PACKAGE, quiet=2)  # Installed packages are precompiled.
     binaries = preferred_etcd_binaries(os.environ)
     newer = [tool for tool in find_etcd_binaries(os.environ) if tool.release >= (3, 6) and tool.etcdutl]
-    print(f"load before: {os.getloadavg()[0]:.1f} on {len(os.sched_getaffinity(0))} processors; medians of {rounds}\n")
+    print(f"load average: {os.getloadavg()[0]:.1f} on {len(os.sched_getaffinity(0))} CPUs; rounds: {rounds}\n")
     rows: list[str] = []
     print(
         "| file | command | seconds | best | ratio | CPU s | CPU ratio | MB/s | private MB |\n|---|---|---|---|---|---|---|---|---|"
     )
-    for shape in shapes:
-        file = snapshot_file(shape, etcd=binaries.etcd.parent)
-        all_found = contenders(file, binaries, newer)
-        chosen = all_found[:4] if arguments.commands else all_found
-        found = bench(shape, chosen, size_mb=file.stat().st_size / 1e6, rounds=rounds, tries=tries)
-        print("\n".join(found))
-        rows += found
+    for dataset in datasets:
+        file = snapshot_file(dataset, etcd=binaries.etcd.parent)
+        available = build_contenders(file, binaries, newer)
+        chosen = available[:4] if options.commands else available
+        dataset_rows = bench(dataset, chosen, size_mb=file.stat().st_size / 1e6, rounds=rounds, attempts=attempts)
+        print("\n".join(dataset_rows))
+        rows += dataset_rows
     print()
-    print("\n".join(verdicts(rows, lambda row: "| etcd-dr snapshot status" in row and "--full" not in row)))
+    print("\n".join(check_targets(rows, lambda row: "| etcd-dr snapshot status" in row and "--full" not in row)))
 
 
 if __name__ == "__main__":

@@ -21,15 +21,15 @@ from pathlib import Path
 from statistics import median
 
 from bench.bench_save import BUCKET, MEMORY_TARGET_MB, recipient
-from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Shape, snapshot_file
+from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
-from bench.processor_time import cpu_of_children
+from bench.processor_time import child_cpu_seconds
 from real.peers.local_cluster import preferred_etcd_binaries
 from real.peers.s3_server import ADMIN, program_beside_python
 from real.peers.weed import WeedS3
 
 RATIO_TARGET = 1.5
-SHAPE = Shape("950k-1KB", 950_000, 1024)
+DATASET = Dataset("950k-1KB", 950_000, 1024)
 KINDS = ("directory", "S3")
 ENVIRONMENT = {
     "AWS_ACCESS_KEY_ID": ADMIN.access_key,
@@ -61,7 +61,9 @@ def main() -> int:
     parser.add_argument("--only", nargs="+", choices=KINDS, default=KINDS, help="store types to measure")
     parser.add_argument("--smallest", action="store_true", help="run one round with a tiny snapshot")
     options = parser.parse_args()
-    file = snapshot_file(SMALLEST if options.smallest else SHAPE, etcd=preferred_etcd_binaries(os.environ).etcd.parent)
+    file = snapshot_file(
+        SMALLEST if options.smallest else DATASET, etcd=preferred_etcd_binaries(os.environ).etcd.parent
+    )
     print("| stores | stored MB | etcd-dr s | CPU s | peak private MB | rclone copy + check s | CPU s | ratio |")
     print("| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
     for kind in options.only:
@@ -72,20 +74,22 @@ def main() -> int:
 
 def compare(kind: str, file: Path, *, rounds: int) -> str:
     """Run both tools in each round, and return the table row."""
-    ours, copies, checks = [], [], []
+    etcd_dr_runs = []
+    copies = []
+    checks = []
     with empty_store(kind) as source:
         import_uncompressed(file, source)
         for _ in range(rounds):
             with empty_store(kind) as destination:
-                ours.append(run("etcd-dr", "snapshot", "copy", "--store", source.url, "--to", destination.url))
+                etcd_dr_runs.append(run("etcd-dr", "snapshot", "copy", "--store", source.url, "--to", destination.url))
                 run("etcd-dr", "snapshot", "verify", "--level", "stored", "--store", destination.url)
             with empty_store(kind) as destination:
                 copies.append(run("rclone", "copy", source.rclone_path, destination.rclone_path))
                 checks.append(run("rclone", "check", "--download", source.rclone_path, destination.rclone_path))
 
-    seconds = median(result.seconds for result in ours)
-    cpu_seconds = median(result.cpu_seconds for result in ours)
-    peak_mb = max(result.private_bytes for result in ours) / 1e6
+    seconds = median(result.seconds for result in etcd_dr_runs)
+    cpu_seconds = median(result.cpu_seconds for result in etcd_dr_runs)
+    peak_mb = max(result.private_bytes for result in etcd_dr_runs) / 1e6
     copy_seconds = median(result.seconds for result in copies)
     check_seconds = median(result.seconds for result in checks)
     rclone_seconds = copy_seconds + check_seconds
@@ -123,7 +127,7 @@ def import_uncompressed(file: Path, store: Store) -> None:
 
 def run(program: str, *arguments: str) -> Measurement:
     command = [program_beside_python(program), *arguments]
-    cpu_before = cpu_of_children()
+    cpu_before = child_cpu_seconds()
     started = time.perf_counter()
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=ENVIRONMENT, text=True)
     with PrivateMemory(process.pid, tree_every=10) as memory:
@@ -131,7 +135,7 @@ def run(program: str, *arguments: str) -> Measurement:
     seconds = time.perf_counter() - started
     if process.returncode:
         raise SystemExit(f"{program} {' '.join(arguments)} failed with status {process.returncode}: {output}")
-    return Measurement(seconds, cpu_of_children() - cpu_before, memory.peak_bytes)
+    return Measurement(seconds, child_cpu_seconds() - cpu_before, memory.peak_bytes)
 
 
 if __name__ == "__main__":

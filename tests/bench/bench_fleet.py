@@ -1,17 +1,17 @@
-"""(g) One operator over a fleet: 50 clusters, each a real etcd of one member with mutual TLS and some hundred keys.
+"""Measures one operator with 50 real single-member clusters, each with mutual TLS and 300 keys.
 
-Every cluster has a snapshot due each minute, a health round every 15 s and its keys counted as often; the store is a
-directory. What is told, for the time after the first minute:
+For each cluster, the operator saves a snapshot to a directory every minute, and runs a health check and a key count
+every 15 seconds. After a warm-up of at least one minute, the script measures:
 
-- *rounds*: how long health rounds took, how many of those that were due were made, and how evenly they came;
-- *snapshots*: slots that came and snapshots in the store, and how long after its slot each was committed;
-- *process*: processor time, private memory and threads of the operator, and how long a scrape took.
+- Health checks: the number completed, their duration and the interval between them.
+- Snapshots: the number committed and missed, and the delay after their scheduled time.
+- The operator process: CPU time, private memory, threads and scrape duration.
+
+`--hanging N` pauses N clusters with SIGSTOP after the warm-up, which must not affect the other clusters. `--smallest`
+checks two clusters every second, and exits as soon as it has measurements for both.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_fleet.py [--clusters 50] [--minutes 4] [--hanging 0]
         [--smallest]
-
-`--hanging N` stops the etcd of so many clusters (SIGSTOP) after the first minute: the others must not notice.
-`--smallest` has two clusters with a round each second, and ends as soon as there is something to tell of each.
 """
 
 from __future__ import annotations
@@ -52,24 +52,26 @@ WARM_UP = timedelta(minutes=1)
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--clusters", type=int, default=50)
-    parser.add_argument("--minutes", type=int, default=4, help="how long is measured, after the first minute")
+    parser.add_argument("--minutes", type=int, default=4, help="measure for this long after the warm-up")
     parser.add_argument("--hanging", type=int, default=0)
-    parser.add_argument("--workers", type=int, default=2, help="operator.snapshot_workers")
-    parser.add_argument("--smallest", action="store_true", help="two clusters for seconds, to see that all of it runs")
-    said = parser.parse_args()
-    if said.smallest:
-        said.clusters, said.minutes, said.hanging = 2, 0, 0
-    round_seconds = 1 if said.smallest else ROUND_SECONDS
+    parser.add_argument("--workers", type=int, default=2, help="set operator.snapshot_workers")
+    parser.add_argument("--smallest", action="store_true", help="run two clusters for a few seconds as a smoke test")
+    options = parser.parse_args()
+    if options.smallest:
+        options.clusters = 2
+        options.minutes = 0
+        options.hanging = 0
+    round_seconds = 1 if options.smallest else ROUND_SECONDS
     with tempfile.TemporaryDirectory(prefix="etcd-dr-fleet-") as directory, contextlib.ExitStack() as stack:
         work = Path(directory)
-        clusters = fleet(work, said.clusters, preferred_etcd_binaries(os.environ), stack)
-        config = settings(clusters, work, workers=said.workers, round_seconds=round_seconds)
-        watched = watch(work, config, clusters, minutes=said.minutes, hanging=said.hanging)
-        report(watched, said.clusters, hanging=said.hanging, round_seconds=round_seconds)
+        clusters = start_fleet(work, options.clusters, preferred_etcd_binaries(os.environ), stack)
+        config = fleet_config(clusters, work, workers=options.workers, round_seconds=round_seconds)
+        measurements = measure_operator(work, config, clusters, minutes=options.minutes, hanging=options.hanging)
+        print_report(measurements, options.clusters, hanging=options.hanging, round_seconds=round_seconds)
 
 
-def fleet(work: Path, count: int, binaries: EtcdBinaries, stack: contextlib.ExitStack) -> list[LocalCluster]:
-    """Start the members, a few at a time; the stack ends them."""
+def start_fleet(work: Path, count: int, binaries: EtcdBinaries, stack: contextlib.ExitStack) -> list[LocalCluster]:
+    """Start the clusters, four at a time. Closing `stack` stops them."""
 
     def start(number: int) -> LocalCluster:
         cluster = LocalCluster(
@@ -88,14 +90,14 @@ def fleet(work: Path, count: int, binaries: EtcdBinaries, stack: contextlib.Exit
                 gateway.call("/v3/kv/txn", {"success": puts[first : first + 100]})
         return cluster
 
-    begun = time.monotonic()
+    started = time.monotonic()
     with ThreadPoolExecutor(4) as pool:
         clusters = list(pool.map(start, range(count)))
-    print(f"{count} members of etcd {binaries.version} started in {time.monotonic() - begun:.0f} s", flush=True)
+    print(f"{count} members of etcd {binaries.version} started in {time.monotonic() - started:.0f} s", flush=True)
     return clusters
 
 
-def settings(clusters: Sequence[LocalCluster], work: Path, *, workers: int, round_seconds: int) -> dict[str, Any]:
+def fleet_config(clusters: Sequence[LocalCluster], work: Path, *, workers: int, round_seconds: int) -> dict[str, Any]:
     (work / "store").mkdir()
     (work / "scratch").mkdir()
     return {
@@ -125,8 +127,8 @@ def settings(clusters: Sequence[LocalCluster], work: Path, *, workers: int, roun
 
 
 @dataclass(slots=True)
-class Watched:
-    """What was seen between `since` and `until`. Bytes, seconds."""
+class Measurements:
+    """The measurements between `since` and `until`, and the operator's log lines."""
 
     since: datetime
     until: datetime
@@ -134,147 +136,151 @@ class Watched:
     cpu_seconds: float
     etcd_cpu_seconds: float
     peak_private_bytes: int
-    most_threads: int
+    peak_threads: int
     scrapes: list[float] = field(default_factory=list)
     scrape_bytes: int = 0
     clean_stop: bool = False
     hanging: frozenset[str] = frozenset()
 
-    def of(self, event: str) -> Iterator[dict[str, Any]]:
-        """Yield the lines of one event within the time, of clusters that live."""
+    def events(self, event: str) -> Iterator[dict[str, Any]]:
+        """Yield the log lines for an event during the measurement, excluding paused clusters."""
         for line in self.lines:
             at = datetime.fromisoformat(line["timestamp"])
             if line["event"] == event and self.since <= at < self.until and line.get("cluster") not in self.hanging:
                 yield line | {"at": at}
 
 
-def watch(
+def measure_operator(
     work: Path, config: dict[str, Any], clusters: Sequence[LocalCluster], *, minutes: int, hanging: int
-) -> Watched:
-    """Run an operator over these clusters; with 0 `minutes` from its start until there are figures of each cluster."""
-    file, log = work / "etcd-dr.yaml", work / "operator.log"
+) -> Measurements:
+    """Run and measure the operator. If `minutes` is 0, skip the warm-up and stop after the first measurements."""
+    file = work / "etcd-dr.yaml"
+    log = work / "operator.log"
     file.write_text(yaml.safe_dump(config))
-    begin = datetime.now(UTC).replace(microsecond=0)  # the ids of snapshots have whole seconds
+    start = datetime.now(UTC).replace(microsecond=0)  # Snapshot IDs have a resolution of one second.
     command = Path(sys.executable).with_name("etcd-dr")
     operator = start_child([command, "operator", "--config", file], log=log)
     process = psutil.Process(operator.pid)
-    etcds = [psutil.Process(cluster.members[0].pid) for cluster in clusters[hanging:]]
+    members = [psutil.Process(cluster.members[0].pid) for cluster in clusters[hanging:]]
     try:
         if minutes:
-            begin = (datetime.now(UTC) + WARM_UP).replace(second=0, microsecond=0) + timedelta(minutes=1)
-            time.sleep((begin - datetime.now(UTC)).total_seconds())
+            start = (datetime.now(UTC) + WARM_UP).replace(second=0, microsecond=0) + timedelta(minutes=1)
+            time.sleep((start - datetime.now(UTC)).total_seconds())
         for cluster in clusters[:hanging]:
             cluster.members[0].pause()
-        end = begin + timedelta(minutes=minutes)
-        cpu, etcd_cpu = cpu_of(process), sum(map(cpu_of, etcds))
-        watched = Watched(
-            begin, end, [], 0.0, 0.0, 0, 0, hanging=frozenset(c.directory.name for c in clusters[:hanging])
+        end = start + timedelta(minutes=minutes)
+        cpu = process_cpu_seconds(process)
+        etcd_cpu = sum(map(process_cpu_seconds, members))
+        measurements = Measurements(
+            start, end, [], 0.0, 0.0, 0, 0, hanging=frozenset(c.directory.name for c in clusters[:hanging])
         )
         while datetime.now(UTC) < end:
             time.sleep(SAMPLE_SECONDS)
-            sample(process, watched, address(log))
+            sample(process, measurements, listen_address(log))
         if not minutes:
-            wait_until(lambda: has_figures(log, len(etcds)), process=operator, log=log, deadline_seconds=120)
-            sample(process, watched, address(log))
-            watched.until = datetime.now(UTC)
-        watched.cpu_seconds = cpu_of(process) - cpu
-        watched.etcd_cpu_seconds = sum(map(cpu_of, etcds)) - etcd_cpu
+            wait_until(lambda: has_measurements(log, len(members)), process=operator, log=log, deadline_seconds=120)
+            sample(process, measurements, listen_address(log))
+            measurements.until = datetime.now(UTC)
+        measurements.cpu_seconds = process_cpu_seconds(process) - cpu
+        measurements.etcd_cpu_seconds = sum(map(process_cpu_seconds, members)) - etcd_cpu
         if minutes:
-            time.sleep(20)  # the snapshots of the last slot
+            time.sleep(20)  # Wait for the snapshots of the last slot.
         operator.send_signal(signal.SIGTERM)
-        watched.clean_stop = operator.wait(timeout=40) == 0
+        measurements.clean_stop = operator.wait(timeout=40) == 0
     finally:
         if operator.poll() is None:
             operator.kill()
             operator.wait()
-    watched.lines = [json.loads(line) for line in log.read_text().splitlines()]
-    return watched
+    measurements.lines = [json.loads(line) for line in log.read_text().splitlines()]
+    return measurements
 
 
-def has_figures(log: Path, clusters: int) -> bool:
-    """Return whether each cluster has a snapshot, and one of them two health rounds."""
+def has_measurements(log: Path, clusters: int) -> bool:
+    """Return whether every cluster has a snapshot, and at least one cluster has had two health checks."""
     text = log.read_text()
     return text.count('"snapshot.committed"') >= clusters and text.count('"health.checked"') > clusters
 
 
-def cpu_of(process: psutil.Process) -> float:
+def process_cpu_seconds(process: psutil.Process) -> float:
     times = process.cpu_times()
     return float(times.user + times.system)
 
 
-def address(log: Path) -> str:
+def listen_address(log: Path) -> str:
     started = next(line for line in log.read_text().splitlines() if '"operator.started"' in line)
     return str(json.loads(started)["listen"])
 
 
-def sample(process: psutil.Process, watched: Watched, listen: str) -> None:
+def sample(process: psutil.Process, measurements: Measurements, listen: str) -> None:
     memory = process.memory_info()
-    watched.peak_private_bytes = max(watched.peak_private_bytes, memory.rss - memory.shared)
-    watched.most_threads = max(watched.most_threads, process.num_threads())
-    begun = time.perf_counter()
+    measurements.peak_private_bytes = max(measurements.peak_private_bytes, memory.rss - memory.shared)
+    measurements.peak_threads = max(measurements.peak_threads, process.num_threads())
+    started = time.perf_counter()
     with urllib.request.urlopen(f"http://{listen}/metrics", timeout=30) as response:
-        watched.scrape_bytes = len(response.read())
-    watched.scrapes.append(time.perf_counter() - begun)
+        measurements.scrape_bytes = len(response.read())
+    measurements.scrapes.append(time.perf_counter() - started)
 
 
-def report(watched: Watched, clusters: int, *, hanging: int, round_seconds: int) -> None:
+def print_report(measurements: Measurements, clusters: int, *, hanging: int, round_seconds: int) -> None:
     alive = clusters - hanging
-    seconds = (watched.until - watched.since).total_seconds()
-    rounds = list(watched.of("health.checked"))
-    gaps = [gap for each in by_cluster(rounds).values() for gap in gaps_of(each)]
-    delays, missed = snapshot_delays(watched, alive)
+    seconds = (measurements.until - measurements.since).total_seconds()
+    rounds = list(measurements.events("health.checked"))
+    gaps = [gap for timestamps in by_cluster(rounds).values() for gap in intervals_between(timestamps)]
+    delays, missed = snapshot_delays(measurements, alive)
     failures = [
         line
-        for line in watched.lines
+        for line in measurements.lines
         if line["event"].endswith(".failed")
-        and line.get("cluster") not in watched.hanging
-        and line.get("error_code") != "cancelled"  # by the end of the operator
+        and line.get("cluster") not in measurements.hanging
+        and line.get("error_code") != "cancelled"  # Shutting down cancels running jobs.
     ]
-    print(f"\n{alive} of {clusters} clusters alive, {seconds:.0f} s, load {os.getloadavg()[0]:.1f} at the end")
-    print(f"health rounds        {len(rounds)} of {alive * seconds / round_seconds:.0f} due")
-    print(f"  duration           {spread([line['duration_seconds'] for line in rounds])}")
-    print(f"  between two        {spread(gaps)}")
+    print(f"\n{alive} of {clusters} clusters responding, {seconds:.0f} s, load {os.getloadavg()[0]:.1f} at the end")
+    print(f"health checks        {len(rounds)} of {alive * seconds / round_seconds:.0f} due")
+    print(f"  duration           {format_distribution([line['duration_seconds'] for line in rounds])}")
+    print(f"  interval           {format_distribution(gaps)}")
     print(f"snapshots            {len(delays)} committed, {missed} slots missed")
-    print(f"  after their slot   {spread(delays)}")
-    print(f"  duration           {spread([line['duration_seconds'] for line in watched.of('snapshot.committed')])}")
+    print(f"  delay              {format_distribution(delays)}")
     print(
-        f"operator             {watched.cpu_seconds / seconds:.0%} of one processor, {watched.peak_private_bytes / 1e6:.0f} MB private, {watched.most_threads} threads"
+        f"  duration           {format_distribution([line['duration_seconds'] for line in measurements.events('snapshot.committed')])}"
     )
-    print(f"all etcds            {watched.etcd_cpu_seconds / seconds:.0%} of one processor")
-    print(f"scrapes              {spread(watched.scrapes)}, {watched.scrape_bytes / 1e3:.0f} kB")
+    print(
+        f"operator             {measurements.cpu_seconds / seconds:.0%} of one CPU, {measurements.peak_private_bytes / 1e6:.0f} MB private, {measurements.peak_threads} threads"
+    )
+    print(f"etcd members         {measurements.etcd_cpu_seconds / seconds:.0%} of one CPU")
+    print(f"scrapes              {format_distribution(measurements.scrapes)}, {measurements.scrape_bytes / 1e3:.0f} kB")
     print(f"errors               {len(failures)} {sorted({line.get('error_code', '') for line in failures})}")
-    print(f"stopped cleanly      {watched.clean_stop}")
+    print(f"stopped cleanly      {measurements.clean_stop}")
 
 
 def by_cluster(lines: Sequence[dict[str, Any]]) -> dict[str, list[datetime]]:
-    found: defaultdict[str, list[datetime]] = defaultdict(list)
+    timestamps: defaultdict[str, list[datetime]] = defaultdict(list)
     for line in lines:
-        found[line["cluster"]].append(line["at"])
-    return found
+        timestamps[line["cluster"]].append(line["at"])
+    return timestamps
 
 
-def gaps_of(moments: Sequence[datetime]) -> list[float]:
-    ordered = sorted(moments)
+def intervals_between(timestamps: Sequence[datetime]) -> list[float]:
+    ordered = sorted(timestamps)
     return [(later - earlier).total_seconds() for earlier, later in itertools.pairwise(ordered)]
 
 
-def snapshot_delays(watched: Watched, alive: int) -> tuple[list[float], int]:
-    """Return how long after its minute each snapshot was committed, and how many minutes have none."""
-    minutes = math.ceil((watched.until - watched.since).total_seconds() / 60)
+def snapshot_delays(measurements: Measurements, alive: int) -> tuple[list[float], int]:
+    """Return the seconds from each slot to the commit of its snapshot, and the number of missed slots."""
+    minutes = math.ceil((measurements.until - measurements.since).total_seconds() / 60)
     first: dict[tuple[str, int], float] = {}
-    for line in watched.lines:
-        if line["event"] != "snapshot.committed" or line["cluster"] in watched.hanging:
+    for line in measurements.lines:
+        if line["event"] != "snapshot.committed" or line["cluster"] in measurements.hanging:
             continue
         at = datetime.fromisoformat(line["timestamp"])
         taken_at = datetime.strptime(line["snapshot_id"][:16], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
-        slot = int((taken_at - watched.since).total_seconds() // 60)
+        slot = int((taken_at - measurements.since).total_seconds() // 60)
         if 0 <= slot < minutes:
-            first.setdefault((line["cluster"], slot), (at - watched.since).total_seconds() - 60 * slot)
+            first.setdefault((line["cluster"], slot), (at - measurements.since).total_seconds() - 60 * slot)
     return list(first.values()), alive * minutes - len(first)
 
 
-def spread(values: Sequence[float]) -> str:
-    """Return median, 99th percentile and largest of some seconds."""
+def format_distribution(values: Sequence[float]) -> str:
+    """Format the median, 99th percentile and maximum of durations in seconds."""
     if not values:
         return "none"
     ordered = sorted(values)

@@ -1,12 +1,12 @@
-"""(e) A health round of five members, in one process: what of it is ours, and what is etcd's.
+"""Measures a health check of five members, and separates the time spent in etcd-dr from the time spent in etcd.
 
-- *rules*: the pure evaluation of one observation, alone and with four hours of history.
-- *fakes*: a whole round over members in memory: threads, answers, rules, events.
-- *real*: a whole round against five real members with mutual TLS, with and without a look at the peer ports. Every
-  round makes its connections anew, as the operator does, so that rotated certificates are picked up.
-- *one stands still*: the same with one member paused; the round must cost one deadline (3 s) and not more.
+- Rules: evaluates one observation, with and without four hours of history.
+- Fake members: runs a complete check against in-memory members, including threads and events.
+- Real members: runs a complete check over mutual TLS, with and without probing the peer ports. Like the operator, every
+  check opens new connections to pick up rotated certificates.
+- One member paused: the check should wait for only one timeout (3 s).
 
-Medians and the slowest of all rounds, in milliseconds, and the processor time of this process for one round.
+The table shows the median and maximum duration, and this process's CPU time for one check.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_health.py [--rounds 50] [--smallest]
 """
@@ -43,19 +43,22 @@ MEMBERS = 5
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=50)
-    parser.add_argument("--smallest", action="store_true", help="one round of three, to see that all of it runs")
-    said = parser.parse_args()
-    members, rounds = (3, 1) if said.smallest else (MEMBERS, said.rounds)
-    print(f"| {f'round of {members} members':<44} | median ms | slowest ms | CPU ms |")
+    parser.add_argument("--smallest", action="store_true", help="run one round with three members as a smoke test")
+    options = parser.parse_args()
+    members = 3 if options.smallest else MEMBERS
+    rounds = 1 if options.smallest else options.rounds
+    print(f"| {f'health check of {members} members':<44} | median ms | slowest ms | CPU ms |")
     print(f"|{'-' * 46}|----------:|-----------:|-------:|")
-    seen = healthy(members)
-    past = four_hours_of(seen)
-    measure("rules alone", rounds, lambda: health_report(seen, cluster="bench"))
+    observation = healthy(members)
+    history = four_hour_history(observation)
+    measure("rules only", rounds, lambda: health_report(observation, cluster="bench"))
     measure(
-        f"rules with history ({len(past)} rounds)", rounds, lambda: health_report(seen, cluster="bench", history=past)
+        f"rules with history ({len(history)} rounds)",
+        rounds,
+        lambda: health_report(observation, cluster="bench", history=history),
     )
     fakes = FakeCluster(*(FakeMember(f"m{n}", n, f"https://m{n}.example:2379") for n in range(1, members + 1)))
-    measure("over fakes", rounds, watch(FakeEtcdConnector(fakes), FakeMemberProbe(fakes)).run_round)
+    measure("fake members", rounds, create_monitor(FakeEtcdConnector(fakes), FakeMemberProbe(fakes)).run_round)
     with tempfile.TemporaryDirectory() as directory:
         settings = ClusterSettings(size=members)
         binaries = preferred_etcd_binaries(os.environ)
@@ -64,48 +67,53 @@ def main() -> None:
 
 
 def measure_real(cluster: LocalCluster, rounds: int) -> None:
-    tls, clock = cluster.client_tls, SystemClock()
+    tls = cluster.client_tls
+    clock = SystemClock()
     section = etcd_section(cluster.endpoints, tls)
     connector = GrpcEtcdConnector(section, clock=clock)
     probe = HttpMemberProbe(section, clock=clock)
     name = f"etcd {cluster.binaries.version}, mTLS"
-    with_peers = watch(connector, probe, peers_every=timedelta(0))
-    without = watch(connector, probe)
-    without.run_round()
-    measure(name, rounds, without.run_round)
+    with_peers = create_monitor(connector, probe, peer_probe_interval=timedelta(0))
+    without_peers = create_monitor(connector, probe)
+    without_peers.run_round()
+    measure(name, rounds, without_peers.run_round)
     measure(f"{name}, with peer ports", rounds, with_peers.run_round)
     cluster.members[-1].pause()
     try:
-        measure(f"{name}, one stands still", min(rounds, 3), without.run_round)
+        measure(f"{name}, one member paused", min(rounds, 3), without_peers.run_round)
     finally:
         cluster.members[-1].resume()
 
 
-def watch(
-    connector: EtcdConnector, probe: MemberProbe, *, peers_every: timedelta = timedelta(hours=1)
+def create_monitor(
+    connector: EtcdConnector, probe: MemberProbe, *, peer_probe_interval: timedelta = timedelta(hours=1)
 ) -> HealthMonitor:
     observer = ClusterObserver(connector, probe, clock=SystemClock())
-    return HealthMonitor(cluster="bench", observer=observer, events=RecordingEvents(), peer_probe_interval=peers_every)
+    return HealthMonitor(
+        cluster="bench", observer=observer, events=RecordingEvents(), peer_probe_interval=peer_probe_interval
+    )
 
 
-def four_hours_of(seen: Observation) -> tuple[Observation, ...]:
+def four_hour_history(observation: Observation) -> tuple[Observation, ...]:
     history: tuple[Observation, ...] = ()
     for half_minute in range(480, 0, -1):
-        history = add_to_history(history, earlier(seen, minutes=half_minute / 2))
+        history = add_to_history(history, earlier(observation, minutes=half_minute / 2))
     return history
 
 
 def measure(name: str, rounds: int, run: Callable[[], object]) -> None:
-    """Print one row; the first run warms up and is not counted."""
+    """Print one table row. An initial warm-up run is not counted."""
     run()
-    walls = []
-    cpu_begun = time.process_time()
+    durations = []
+    cpu_before = time.process_time()
     for _ in range(rounds):
-        begun = time.perf_counter()
+        started = time.perf_counter()
         run()
-        walls.append(time.perf_counter() - begun)
-    cpu = (time.process_time() - cpu_begun) / rounds
-    print(f"| {name:<44} | {statistics.median(walls) * 1e3:9.1f} | {max(walls) * 1e3:10.1f} | {cpu * 1e3:6.1f} |")
+        durations.append(time.perf_counter() - started)
+    cpu = (time.process_time() - cpu_before) / rounds
+    print(
+        f"| {name:<44} | {statistics.median(durations) * 1e3:9.1f} | {max(durations) * 1e3:10.1f} | {cpu * 1e3:6.1f} |"
+    )
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ import grpc
 
 from bench.etcd_files import BENCH_DIRECTORY
 from bench.private_memory import PrivateMemory
-from bench.processor_time import cpu_of_children
+from bench.processor_time import child_cpu_seconds
 from builders.command_line import CommandLine
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from real.etcd_command_line import etcdctl_environment
@@ -164,7 +164,7 @@ def read_keys(cluster: LocalCluster) -> dict[bytes, bytes]:
 def run(cluster: LocalCluster, *arguments: str) -> Measurement:
     command = [program_beside_python("etcd-dr"), *arguments]
     environment = etcdctl_environment(cluster) | {"ETCD_DR_SCRATCH_DIR": str(cluster.directory)}
-    cpu_before = cpu_of_children()
+    cpu_before = child_cpu_seconds()
     started = time.perf_counter()
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, env=environment, text=True)
     with PrivateMemory(process.pid, tree_every=10) as memory:
@@ -172,7 +172,7 @@ def run(cluster: LocalCluster, *arguments: str) -> Measurement:
     seconds = time.perf_counter() - started
     if process.returncode:
         raise SystemExit(f"etcd-dr {' '.join(arguments)} failed with status {process.returncode}: {errors}")
-    return Measurement(seconds, cpu_of_children() - cpu_before, memory.peak_bytes)
+    return Measurement(seconds, child_cpu_seconds() - cpu_before, memory.peak_bytes)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""(h) What leases cost: a round of one process over a real API server, and how long a cluster is without a leader.
+"""Measures lease renewal and failover against a real API server.
 
-- *round*: one list and one write for each lease that is held, in a thread of its own.
-- *killed*: two holders in this process with the default timings (short ones with `--smallest`); one ends without a word, the other one follows.
+- Renewal: one list request, and one write for each lease in a separate thread.
+- Failover: one replica stops without releasing its leases, and a second replica acquires them. Both run in this process
+  with the default timings, or with short timings for `--smallest`.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_leases.py [--leases 50] [--take-over] [--smallest]
 """
@@ -27,58 +28,59 @@ from real.peers.kube_apiserver import KubeApiserver, find_kube_apiserver
 from real.peers.local_cluster import preferred_etcd_binaries
 
 ROUNDS = 20
-SHORT = LeaseTimings(lease_seconds=3.0, renew_deadline_seconds=1.5, retry_seconds=0.2, request_seconds=1.0)
+SHORT_TIMINGS = LeaseTimings(lease_seconds=3.0, renew_deadline_seconds=1.5, retry_seconds=0.2, request_seconds=1.0)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--leases", type=int, default=50)
-    parser.add_argument("--take-over", action="store_true", help="takes a minute")
-    parser.add_argument(
-        "--smallest", action="store_true", help="two leases and a take-over, to see that all of it runs"
-    )
-    asked = parser.parse_args()
-    leases, timings = (2, SHORT) if asked.smallest else (asked.leases, LeaseTimings())
-    program, binaries = find_kube_apiserver(), preferred_etcd_binaries(os.environ)
+    parser.add_argument("--take-over", action="store_true", help="also measure failover, which takes a minute")
+    parser.add_argument("--smallest", action="store_true", help="run with two leases and a failover as a smoke test")
+    options = parser.parse_args()
+    leases = 2 if options.smallest else options.leases
+    timings = SHORT_TIMINGS if options.smallest else LeaseTimings()
+    program = find_kube_apiserver()
+    binaries = preferred_etcd_binaries(os.environ)
     if program is None or binaries is None:
-        raise SystemExit("needs kube-apiserver and etcd: make envtest tools")
+        raise SystemExit("kube-apiserver and etcd are required: run `make envtest tools`")
     with (
         tempfile.TemporaryDirectory() as directory,
         KubeApiserver(Path(directory), program=program, etcd_binaries=binaries) as server,
     ):
         api = open_api(kubeconfig=server.admin_kubeconfig, namespace="default")
         names = [f"c{number}" for number in range(leases)]
-        first = holder("a", names, api, timings)
+        first = create_holder("a", names, api, timings)
         first.renew_and_balance()
-        measure(first, leases)
-        if asked.take_over or asked.smallest:
-            measure_take_over(holder("b", names, api, timings), names, retry_seconds=timings.retry_seconds)
+        measure_renewal(first, leases)
+        if options.take_over or options.smallest:
+            measure_failover(create_holder("b", names, api, timings), names, retry_seconds=timings.retry_seconds)
         api.close()
 
 
-def measure(first: LeaseHolder, leases: int) -> None:
-    seconds, cpu = [], cpu_seconds()
+def measure_renewal(first: LeaseHolder, leases: int) -> None:
+    seconds = []
+    cpu = cpu_seconds()
     for _ in range(ROUNDS):
-        begun = time.monotonic()
+        started = time.monotonic()
         first.renew_and_balance()
-        seconds.append(time.monotonic() - begun)
+        seconds.append(time.monotonic() - started)
     cpu = (cpu_seconds() - cpu) / ROUNDS
     print(
-        f"round of {leases} held leases: median {statistics.median(seconds) * 1000:.0f} ms, "
-        f"slowest {max(seconds) * 1000:.0f} ms, processor time {cpu * 1000:.0f} ms"
+        f"renewal of {leases} leases: median {statistics.median(seconds) * 1000:.0f} ms, "
+        f"slowest {max(seconds) * 1000:.0f} ms, CPU time {cpu * 1000:.0f} ms"
     )
 
 
-def measure_take_over(second: LeaseHolder, names: list[str], *, retry_seconds: float) -> None:
-    """The first holder's last round is just over."""
-    died = time.monotonic()
+def measure_failover(second: LeaseHolder, names: list[str], *, retry_seconds: float) -> None:
+    """Time the failover. Call this immediately after the first replica's last renewal."""
+    crashed_at = time.monotonic()
     while not all(second.leads(name) for name in names):
         second.renew_and_balance()
         time.sleep(retry_seconds)
-    print(f"take-over of {len(names)} leases after a death: {time.monotonic() - died - retry_seconds:.1f} s")
+    print(f"failover of {len(names)} leases after a crash: {time.monotonic() - crashed_at - retry_seconds:.1f} s")
 
 
-def holder(name: str, names: list[str], api: KubernetesApi, timings: LeaseTimings) -> LeaseHolder:
+def create_holder(name: str, names: list[str], api: KubernetesApi, timings: LeaseTimings) -> LeaseHolder:
     return LeaseHolder(
         clusters=names,
         replica_name=name,

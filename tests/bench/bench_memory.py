@@ -1,8 +1,10 @@
-"""Memory of `snapshot status`, `snapshot save` and `snapshot verify`. The budget is 200 MB of private memory.
+"""Measures the memory use of `snapshot status`, `snapshot save` and `snapshot verify`.
 
-A real etcd serves each file; its snapshot is compressed, encrypted and stored in a local S3 server. Both figures are sums
-over all processes of the command: private memory, and the peak resident set of each, of which `time -v` shows the largest.
-Files are written page by page, which takes seconds; `--scattered` shuffles their leaves, as years of writes do.
+A real etcd serves each database. The snapshot is compressed, encrypted and stored in a local S3 server. Private memory
+and peak resident memory are summed over all processes of the command, whereas `time -v` shows only the largest process.
+The databases are generated page by page, which takes seconds.
+
+Target: at most 200 MB of private memory.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_memory.py [--large | --file FILE | --smallest] [--scattered]
 """
@@ -22,29 +24,30 @@ import pyrage
 import yaml
 
 from bench.bench_save import BUCKET, MEMORY_TARGET_MB, configuration
-from bench.etcd_files import BENCH_DIRECTORY, Shape, written_file
-from bench.live_etcd import serving
+from bench.etcd_files import BENCH_DIRECTORY, Dataset, synthetic_database
+from bench.live_etcd import serve_snapshot
 from bench.private_memory import PrivateMemory
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 from real.peers.weed import WeedS3
 
-SMALL_KEYS = [Shape("3M-16B", 3_000_000, 16), Shape("12M-16B", 12_000_000, 16)]
-LARGE = [Shape("6M-1KB", 6_000_000, 1024)]
+SMALL_KEYS = [Dataset("3M-16B", 3_000_000, 16), Dataset("12M-16B", 12_000_000, 16)]
+LARGE = [Dataset("6M-1KB", 6_000_000, 1024)]
 
 
 class ResidentMemory(PrivateMemory):
     LINE = re.compile(rb"VmHWM:\s+(\d+) kB")
 
 
-def measure(file: Path, *words: str | Path) -> None:
-    began = time.perf_counter()
-    process = subprocess.Popen([Path(sys.executable).with_name("etcd-dr"), "snapshot", *words], stdout=sys.stderr)
+def measure(file: Path, *arguments: str | Path) -> None:
+    started = time.perf_counter()
+    process = subprocess.Popen([Path(sys.executable).with_name("etcd-dr"), "snapshot", *arguments], stdout=sys.stderr)
     with PrivateMemory(process.pid) as private, ResidentMemory(process.pid) as resident:
         if process.wait():
-            raise SystemExit(f"snapshot {words[0]} ended with {process.returncode}")
-    seconds, verdict = time.perf_counter() - began, "met" if private.peak_bytes <= MEMORY_TARGET_MB * 1e6 else "MISSED"
+            raise SystemExit(f"snapshot {arguments[0]} failed with status {process.returncode}")
+    seconds = time.perf_counter() - started
+    verdict = "met" if private.peak_bytes <= MEMORY_TARGET_MB * 1e6 else "MISSED"
     figures = f"{seconds:.1f} | {private.peak_bytes / 1e6:.0f} | {resident.peak_bytes / 1e6:.0f}"
-    print(f"| {file.stem}, {file.stat().st_size / 1e6:.0f} MB | {words[0]} | {figures} | {verdict} |", flush=True)
+    print(f"| {file.stem}, {file.stat().st_size / 1e6:.0f} MB | {arguments[0]} | {figures} | {verdict} |", flush=True)
 
 
 def bench(file: Path, binaries: EtcdBinaries) -> None:
@@ -52,11 +55,12 @@ def bench(file: Path, binaries: EtcdBinaries) -> None:
     measure(file, "status", file)
     with tempfile.TemporaryDirectory(dir=BENCH_DIRECTORY) as directory, WeedS3(Path(directory) / "weed") as s3:
         s3.make_bucket(BUCKET)
-        work, identity = Path(directory), pyrage.x25519.Identity.generate()
+        work = Path(directory)
+        identity = pyrage.x25519.Identity.generate()
         (work / "scratch").mkdir()
         (work / "identity").write_text(str(identity))
         encryption = {"recipients": [str(identity.to_public())], "identity_files": [str(work / "identity")]}
-        with serving(file, binaries) as etcd:
+        with serve_snapshot(file, binaries) as etcd:
             (work / "config").write_text(yaml.safe_dump(configuration(work, etcd, s3) | {"encryption": encryption}))
             measure(file, "save", "--config", work / "config")
             measure(file, "verify", "latest", "--config", work / "config")
@@ -64,15 +68,21 @@ def bench(file: Path, binaries: EtcdBinaries) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--large", action="store_true", help="8 GB with 6 million keys; needs 27 GB of disk")
-    parser.add_argument("--file", type=Path, help="a database of your own")
-    parser.add_argument("--smallest", action="store_true", help="a tiny file, to see that all of it runs")
-    parser.add_argument("--scattered", action="store_true")
-    options, binaries = parser.parse_args(), preferred_etcd_binaries(os.environ)
-    shapes = [Shape("tiny", 3000, 16)] if options.smallest else LARGE if options.large else SMALL_KEYS
+    parser.add_argument("--large", action="store_true", help="use 8 GB with 6 million keys (needs 27 GB of disk space)")
+    parser.add_argument("--file", type=Path, help="use this database file")
+    parser.add_argument("--smallest", action="store_true", help="run with a tiny database as a smoke test")
+    parser.add_argument("--scattered", action="store_true", help="shuffle the leaf pages, as years of writes do")
+    options = parser.parse_args()
+    binaries = preferred_etcd_binaries(os.environ)
+    datasets = LARGE if options.large else SMALL_KEYS
+    if options.smallest:
+        datasets = [Dataset("tiny", 3000, 16)]
     print("| file | command | seconds | private MB | resident MB | target |\n|---|---|---|---|---|---|")
-    for shape in shapes[:1] if options.file else shapes:
-        bench(options.file or written_file(shape, etcd=binaries.etcd.parent, scattered=options.scattered), binaries)
+    for dataset in datasets[:1] if options.file else datasets:
+        bench(
+            options.file or synthetic_database(dataset, etcd=binaries.etcd.parent, scattered=options.scattered),
+            binaries,
+        )
 
 
 if __name__ == "__main__":

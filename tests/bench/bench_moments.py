@@ -1,13 +1,13 @@
-"""Building the database of a moment an hour after a snapshot, beside fetching that snapshot alone.
+"""Compares fetching a point in time one hour after a snapshot with fetching only the snapshot.
 
-A million changes lie between the two, as a large Kubernetes cluster writes them: four of five renew one of 3,000 leases, the others
-update pods and make new ones. They are in 360 segments, ten seconds each, encrypted and signed by nobody. Store and file are
-directories of the same disk, so nothing waits for a network. Both are whole processes, in turns; the table has medians.
+The hour has a million changes, as in a large Kubernetes cluster. 80% renew one of 3,000 leases, and the rest update or
+create pods. They are stored in 360 encrypted, unsigned segments of ten seconds each. The store and the output file are
+on the same disk, so no network is involved. The two commands alternate, and the table shows medians.
 
-The changes are read while the snapshot is fetched. The SHA-256 of the new file cannot begin before its pages are laid out, because
-the first two say where it ends; writing and examining them run beside it.
+etcd-dr reads the changes while it fetches the snapshot. It cannot start the SHA-256 checksum until all pages are laid
+out, because the first two pages record the file's size. Writing and examining the pages run in parallel with hashing.
 
-Targets: at most 1.4 times as long as the snapshot alone, and at most 150 MB of private memory.
+Targets: at most 1.4 times as long as fetching only the snapshot, and at most 150 MB of private memory.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_moments.py [--rounds 3] [--smallest]
 """
@@ -29,11 +29,11 @@ from pathlib import Path
 
 import pyrage
 
-from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Shape, snapshot_file
+from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.kubernetes_values import pod_value
-from bench.live_etcd import serving
+from bench.live_etcd import serve_snapshot
 from bench.private_memory import PrivateMemory
-from bench.processor_time import cpu_of_children
+from bench.processor_time import child_cpu_seconds
 from etcd_dr import boltdb
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
@@ -54,10 +54,10 @@ from fakes.events import RecordingEvents, RecordingProgress
 from fakes.toolset import GivenToolset
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 
-TARGET = 1.4
+RATIO_TARGET = 1.4
 MEMORY_TARGET_MB = 150
 LAYOUT = ClusterLayout(prefix="", cluster="bench")
-SHAPE = Shape("950k-pods", 950_000, 1024, make_value=pod_value)
+DATASET = Dataset("950k-pods", 950_000, 1024, make_value=pod_value)
 _LEASES = 3000
 _SEGMENTS = 360
 _TAKEN_AT = datetime(2026, 8, 20, 3, tzinfo=UTC)
@@ -74,46 +74,58 @@ class Run:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--smallest", action="store_true", help="one round on a tiny file, to see that all of it runs")
+    parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
     options = parser.parse_args()
-    shape, changes, rounds = (SMALLEST, 2000, 1) if options.smallest else (SHAPE, 1_000_000, options.rounds)
-    world = BENCH_DIRECTORY / f"moments-{shape.name}"
-    if not world.exists():
-        make_world(world, shape, changes, preferred_etcd_binaries(os.environ))
-    last = read_change_log(toolset(world).archive).spans[-1].last
-    runs: dict[str, list[Run]] = {"snapshot": [], "moment": []}
+    dataset = SMALLEST if options.smallest else DATASET
+    changes = 2000 if options.smallest else 1_000_000
+    rounds = 1 if options.smallest else options.rounds
+    directory = BENCH_DIRECTORY / f"moments-{dataset.name}"
+    if not directory.exists():
+        create_store(directory, dataset, changes, preferred_etcd_binaries(os.environ))
+    last = read_change_log(toolset(directory).archive).spans[-1].last
+    snapshot_runs = []
+    replay_runs = []
     for _ in range(rounds):
-        runs["snapshot"].append(measure(world, "latest"))
-        runs["moment"].append(measure(world, "--at-revision", str(last)))
-        print(runs["snapshot"][-1], runs["moment"][-1], file=sys.stderr)
-    print("\n".join(table(runs, changes)))
+        snapshot_runs.append(measure(directory, "latest"))
+        replay_runs.append(measure(directory, "--at-revision", str(last)))
+        print(snapshot_runs[-1], replay_runs[-1], file=sys.stderr)
+    print_table(snapshot_runs, replay_runs, changes)
     return 0
 
 
-def measure(world: Path, *arguments: str | Path) -> Run:
+def measure(directory: Path, *arguments: str | Path) -> Run:
     """Run `etcd-dr snapshot fetch`."""
-    target = world / "fetched.db"
+    target = directory / "fetched.db"
     target.unlink(missing_ok=True)
-    program, place = (
-        Path(sys.executable).with_name("etcd-dr"),
-        ("--store", world / "store", "--cluster", LAYOUT.cluster),
-    )
-    command = [program, *place, "snapshot", "fetch", "--to", target, "--identity", world / "identity", *arguments]
-    cpu_before, began = cpu_of_children(), time.perf_counter()
+    program = Path(sys.executable).with_name("etcd-dr")
+    store_flags = ("--store", directory / "store", "--cluster", LAYOUT.cluster)
+    command = [
+        program,
+        *store_flags,
+        "snapshot",
+        "fetch",
+        "--to",
+        target,
+        "--identity",
+        directory / "identity",
+        *arguments,
+    ]
+    cpu_before = child_cpu_seconds()
+    started = time.perf_counter()
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
     with PrivateMemory(process.pid) as memory:
-        _, complaints = process.communicate()
+        _, stderr = process.communicate()
     if process.returncode:
-        raise SystemExit(f"etcd-dr snapshot fetch ended with {process.returncode}: {complaints.decode()}")
-    run = Run(time.perf_counter() - began, cpu_of_children() - cpu_before, memory.peak_bytes, target.stat().st_size)
+        raise SystemExit(f"etcd-dr snapshot fetch failed with status {process.returncode}: {stderr.decode()}")
+    run = Run(time.perf_counter() - started, child_cpu_seconds() - cpu_before, memory.peak_bytes, target.stat().st_size)
     target.unlink()
     return run
 
 
-def toolset(world: Path) -> GivenToolset:
-    identity = world / "identity"
+def toolset(directory: Path) -> GivenToolset:
+    identity = directory / "identity"
     recipient = str(pyrage.x25519.Identity.from_str(identity.read_text().strip()).to_public())
-    store = DirectoryObjectStore(DirectorySection(path=world / "store"), clock=SystemClock(), tokens=SystemTokens())
+    store = DirectoryObjectStore(DirectorySection(path=directory / "store"), clock=SystemClock(), tokens=SystemTokens())
     context = Context(SystemClock(), SystemTokens(), RecordingEvents(), RecordingProgress(), CancellationSwitch())
     return GivenToolset(
         context=context,
@@ -122,56 +134,62 @@ def toolset(world: Path) -> GivenToolset:
         encoder=EnvelopeEncoder(zstd_level=1, recipients=parse_recipients((recipient,))),
         decoder=EnvelopeDecoder(read_identity_files([identity])),
         files=AtomicFileSink(),
-        scratch=DirectoryScratch(world / "scratch"),
+        scratch=DirectoryScratch(directory / "scratch"),
     )
 
 
-def make_world(world: Path, shape: Shape, changes: int, binaries: EtcdBinaries) -> None:
-    """Store a snapshot of a compacted cluster, and an hour of changes behind it."""
-    making = world.with_name(f".making-{world.name}")
-    shutil.rmtree(making, ignore_errors=True)
+def create_store(directory: Path, dataset: Dataset, changes: int, binaries: EtcdBinaries) -> None:
+    """Store a snapshot of a compacted cluster, followed by an hour of changes."""
+    staging = directory.with_name(f".staging-{directory.name}")
+    shutil.rmtree(staging, ignore_errors=True)
     for name in ("store", "scratch"):
-        (making / name).mkdir(parents=True)
-    (making / "identity").write_text(f"{pyrage.x25519.Identity.generate()}\n")
-    compacted = making / "compacted.db"
-    save_compacted(shape, compacted, binaries)
-    ports = toolset(making)
-    order = ImportRequest(taken_by="bench", taken_at=_TAKEN_AT)
-    snapshot = import_file(compacted, order, read_catalog(ports.archive), dependencies=ports).snapshot
-    written = Writer(newest_keys(compacted), snapshot.manifest.database.revision)
-    at, first, previous = snapshot.taken_at, written.revision + 1, None
+        (staging / name).mkdir(parents=True)
+    (staging / "identity").write_text(f"{pyrage.x25519.Identity.generate()}\n")
+    compacted = staging / "compacted.db"
+    save_compacted(dataset, compacted, binaries)
+    dependencies = toolset(staging)
+    request = ImportRequest(taken_by="bench", taken_at=_TAKEN_AT)
+    snapshot = import_file(compacted, request, read_catalog(dependencies.archive), dependencies=dependencies).snapshot
+    workload = Workload(newest_keys(compacted), snapshot.manifest.database.revision)
+    at = snapshot.taken_at
+    first = workload.revision + 1
+    previous = None
     for _ in range(_SEGMENTS):
-        until, payload = at + timedelta(seconds=10), PayloadWriter()
+        until = at + timedelta(seconds=10)
+        payload = PayloadWriter()
         for _ in range(changes // _SEGMENTS):
-            payload.add_revision([written.change()], received_ms=int(at.timestamp() * 1000))
-        recorded = RecordedBatch(first, written.revision, at, until, payload.changes, payload.payload(), "")
-        _, previous = store_segment(ports.archive, snapshot.id, recorded, encoder=ports.encoder, previous=previous)
-        at, first = until, written.revision + 1
+            payload.add_revision([workload.next_event()], received_ms=int(at.timestamp() * 1000))
+        recorded = RecordedBatch(first, workload.revision, at, until, payload.changes, payload.payload(), "")
+        _, previous = store_segment(
+            dependencies.archive, snapshot.id, recorded, encoder=dependencies.encoder, previous=previous
+        )
+        at = until
+        first = workload.revision + 1
     compacted.unlink()
-    making.rename(world)
+    staging.rename(directory)
 
 
 def newest_keys(path: Path) -> dict[bytes, tuple[int, int]]:
-    """Return create revision and version of the keys that were written last, each of which a compacted database has once."""
+    """Return the create revision and version of the newest keys. A compacted database has one record for each key."""
     newest = (KeyVersion.parse(record) for _, record in islice(boltdb.newest_records(path), 200_000))
-    return {each.key: (each.create_revision, each.version) for each in newest}
+    return {record.key: (record.create_revision, record.version) for record in newest}
 
 
-def save_compacted(shape: Shape, target: Path, binaries: EtcdBinaries) -> None:
-    """Save a snapshot of a cluster that writes its leases, and is compacted."""
-    with serving(snapshot_file(shape, etcd=binaries.etcd.parent), binaries) as etcd:
+def save_compacted(dataset: Dataset, target: Path, binaries: EtcdBinaries) -> None:
+    """Write the node leases, compact the cluster and save a snapshot."""
+    with serve_snapshot(snapshot_file(dataset, etcd=binaries.etcd.parent), binaries) as etcd:
 
-        def run(*arguments: str | Path, typed: str | None = None) -> str:
+        def run(*arguments: str | Path, stdin: str | None = None) -> str:
             command = [binaries.etcdctl, *etcd.etcdctl_flags, *arguments]
             environ = {**os.environ, "ETCDCTL_API": "3"}
-            return subprocess.run(command, check=True, capture_output=True, text=True, env=environ, input=typed).stdout
+            return subprocess.run(command, check=True, capture_output=True, text=True, env=environ, input=stdin).stdout
 
         for _ in range(2):
-            for begin in range(0, _LEASES, 100):
+            for start in range(0, _LEASES, 100):
                 puts = "".join(
-                    f"put {lease_key(number).decode()} {'x' * 440}\n" for number in range(begin, begin + 100)
+                    f"put {lease_key(number).decode()} {'x' * 440}\n" for number in range(start, start + 100)
                 )
-                run("txn", typed=f"\n{puts}\n\n")
+                run("txn", stdin=f"\n{puts}\n\n")
         revision = run("get", "none", "-w", "fields").partition('"Revision" : ')[2].split()[0]
         run("compact", revision, "--physical")
         run("snapshot", "save", target)
@@ -181,8 +199,8 @@ def lease_key(number: int) -> bytes:
     return b"/registry/leases/kube-node-lease/node-%05d.example" % number
 
 
-class Writer:
-    """Makes the changes of a cluster, each as its etcd would send it."""
+class Workload:
+    """Generates the watch events that etcd would send for a Kubernetes cluster."""
 
     def __init__(self, keys: dict[bytes, tuple[int, int]], revision: int) -> None:
         self._random = random.Random("moments")
@@ -190,38 +208,44 @@ class Writer:
         self._pods = [key for key in self._keys if b"/leases/" not in key]
         self.revision = revision
 
-    def change(self) -> bytes:
-        """Return the next event."""
+    def next_event(self) -> bytes:
         self.revision += 1
         kind = self._random.random()
         if kind < 0.8:
-            key, value = lease_key(self._random.randrange(_LEASES)), lease_value(self._random)
+            key = lease_key(self._random.randrange(_LEASES))
+            value = lease_value(self._random)
         elif kind < 0.95:
-            key, value = self._random.choice(self._pods), pod_value(self._random, 1024)
+            key = self._random.choice(self._pods)
+            value = pod_value(self._random, 1024)
         else:
-            key, value = b"/registry/pods/new/pod-%d" % self.revision, pod_value(self._random, 1024)
+            key = b"/registry/pods/new/pod-%d" % self.revision
+            value = pod_value(self._random, 1024)
         created, version = self._keys.get(key, (self.revision, 0))
         self._keys[key] = created, version + 1
         numbers = encode_field(2, created) + encode_field(3, self.revision) + encode_field(4, version + 1)
         return encode_field(2, encode_field(1, key) + numbers + encode_field(5, value))
 
 
-def lease_value(randomness: random.Random) -> bytes:
-    """Return a lease of 440 bytes, in which the time of its renewal is new."""
-    return b"k8s\0\n" + b"%06d" % randomness.randrange(1_000_000) + b"coordination.k8s.io/v1 Lease " * 15
+def lease_value(generator: random.Random) -> bytes:
+    """Return a lease of about 440 bytes with a random renewal time."""
+    return b"k8s\0\n" + b"%06d" % generator.randrange(1_000_000) + b"coordination.k8s.io/v1 Lease " * 15
 
 
-def table(runs: dict[str, list[Run]], changes: int) -> list[str]:
-    lines = ["| what | file MB | seconds | CPU s | peak private MB |", "| --- | ---: | ---: | ---: | ---: |"]
-    names = {"snapshot": "the snapshot alone", "moment": f"the moment {changes} changes later"}
-    for what, found in runs.items():
-        wall, cpu = (statistics.median(getattr(run, f"{name}_seconds") for run in found) for name in ("wall", "cpu"))
-        peak = statistics.median(run.private_bytes for run in found) / 1e6
-        lines.append(f"| {names[what]} | {found[0].file_bytes / 1e6:.0f} | {wall:.1f} | {cpu:.1f} | {peak:.0f} |")
-    alone, moment = (statistics.median(run.wall_seconds for run in found) for found in runs.values())
-    lines.append("")
-    lines.append(f"Ratio: {moment / alone:.2f}; target {TARGET}. Memory target: {MEMORY_TARGET_MB} MB.")
-    return lines
+def print_table(snapshot_runs: list[Run], replay_runs: list[Run], changes: int) -> None:
+    print("| source | file MB | seconds | CPU s | peak private MB |\n| --- | ---: | ---: | ---: | ---: |")
+    snapshot_seconds = print_row("snapshot only", snapshot_runs)
+    replay_seconds = print_row(f"snapshot and {changes} changes", replay_runs)
+    ratio = replay_seconds / snapshot_seconds
+    print(f"\nRatio: {ratio:.2f}; target {RATIO_TARGET}. Memory target: {MEMORY_TARGET_MB} MB.")
+
+
+def print_row(name: str, runs: list[Run]) -> float:
+    """Print the medians, and return the median duration."""
+    seconds = statistics.median(run.wall_seconds for run in runs)
+    cpu_seconds = statistics.median(run.cpu_seconds for run in runs)
+    peak_mb = statistics.median(run.private_bytes for run in runs) / 1e6
+    print(f"| {name} | {runs[0].file_bytes / 1e6:.0f} | {seconds:.1f} | {cpu_seconds:.1f} | {peak_mb:.0f} |")
+    return seconds
 
 
 if __name__ == "__main__":

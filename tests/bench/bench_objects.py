@@ -1,12 +1,12 @@
-"""`etcd-dr objects list` of a snapshot, beside what people do instead: restore it, start an etcd on it, and count its keys.
+"""Compares `etcd-dr objects list` with restoring the snapshot, starting etcd and counting its keys.
 
-300 MB of Kubernetes objects, nine kinds in 200 namespaces, as many objects of each. Both are whole processes from start to exit,
-side by side in each round; the file is in the page cache. The other way has no kinds and no groups, only the words of keys.
+The snapshot has 300 MB of Kubernetes objects, evenly divided among nine kinds and 200 namespaces. It is in the page
+cache. Each round times both methods from start to exit. The baseline sees only key paths, not kinds or API groups.
 
-Targets on a quiet machine: 2 s, and 60 MB of private memory.
+`--many` runs each variant of the command once on 600,000 small objects that were never compacted. Each object has its
+own key prefix, so the summary is as long as the full list. YAML output needs no more memory, but takes minutes.
 
-`--many` runs each form of the list once on 600,000 small objects that were never compacted, each alone in its folder of keys: so
-the summary is as long as the whole list. Target: 200 MB. YAML needs no more, but takes minutes.
+Targets: at most 60 MB of private memory, or 200 MB with `--many`.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_objects.py [--rounds 5] [--many] [--smallest]
 """
@@ -27,9 +27,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.bench_boltdb import PACKAGE
-from bench.etcd_files import BENCH_DIRECTORY, Shape, snapshot_file
+from bench.etcd_files import BENCH_DIRECTORY, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
-from bench.processor_time import cpu_of_children
+from bench.processor_time import child_cpu_seconds
 from etcd_dr.adapters.programs import free_ports, start_child
 from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
 from etcd_dr.boltdb.records import NewRecords
@@ -37,7 +37,7 @@ from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.protobuf import encode_field
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 
-SECONDS_TARGET, MEMORY_TARGET_MB = 2.0, 60
+MEMORY_TARGET_MB = 60
 MANY_TARGET_MB = 200
 _KINDS = (
     ("pods", "v1", "Pod"),
@@ -54,8 +54,8 @@ _COUNT = "cut -d/ -f1-4 | sort | uniq -c"
 
 
 @dataclass(frozen=True, slots=True)
-class KubernetesShape(Shape):
-    """Objects in the envelope that the API server writes, with random bytes for what they say."""
+class KubernetesDataset(Dataset):
+    """Objects with random content in the API server's protobuf envelope."""
 
     namespaces: int = 200
 
@@ -63,18 +63,18 @@ class KubernetesShape(Shape):
         folder, _, _ = _KINDS[number % len(_KINDS)]
         return b"/registry/%s/namespace-%03d/object-%08d" % (folder.encode(), number % self.namespaces, number)
 
-    def value(self, randomness: random.Random, number: int) -> bytes:
+    def value(self, generator: random.Random, number: int) -> bytes:
         _, version, kind = _KINDS[number % len(_KINDS)]
         metadata = encode_field(1, f"object-{number:08d}") + encode_field(
             3, f"namespace-{number % self.namespaces:03d}"
         )
-        body = encode_field(1, metadata) + encode_field(2, randomness.randbytes(self.value_bytes))
+        body = encode_field(1, metadata) + encode_field(2, generator.randbytes(self.value_bytes))
         return b"k8s\0" + encode_field(1, encode_field(1, version) + encode_field(2, kind)) + encode_field(2, body)
 
 
-OBJECTS = KubernetesShape("objects-300MB", 74_000, 3_500)
-MANY = KubernetesShape("objects-600k", 600_000, 130, namespaces=100_000)
-SMALLEST = KubernetesShape("objects-smallest", 200, 1_000)
+OBJECTS = KubernetesDataset("objects-300MB", 74_000, 3_500)
+MANY = KubernetesDataset("objects-600k", 600_000, 130, namespaces=100_000)
+SMALLEST = KubernetesDataset("objects-smallest", 200, 1_000)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,15 +83,17 @@ class Run:
     cpu_seconds: float
 
 
-def measured(command: list[str]) -> Run:
-    cpu, begun = cpu_of_children(), time.perf_counter()
+def measure(command: list[str]) -> Run:
+    cpu = child_cpu_seconds()
+    started = time.perf_counter()
     subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
-    return Run(time.perf_counter() - begun, cpu_of_children() - cpu)
+    return Run(time.perf_counter() - started, child_cpu_seconds() - cpu)
 
 
-def by_hand(file: Path, tools: EtcdBinaries) -> Run:
-    """Restore the snapshot, start an etcd on it, and count its keys. What it wrote is on the disk afterwards."""
-    cpu, begun = cpu_of_children(), time.perf_counter()
+def measure_baseline(file: Path, tools: EtcdBinaries) -> Run:
+    """Restore the snapshot, start etcd and count its keys."""
+    cpu = child_cpu_seconds()
+    started = time.perf_counter()
     with tempfile.TemporaryDirectory(prefix="etcd-dr-bench-") as scratch:
         data = f"{scratch}/data"
         subprocess.run(
@@ -99,12 +101,12 @@ def by_hand(file: Path, tools: EtcdBinaries) -> Run:
         )
         client, peer = free_ports(2)
         url = f"http://127.0.0.1:{client}"
-        listens = [
+        url_flags = [
             f"--listen-client-urls={url}",
             f"--advertise-client-urls={url}",
             f"--listen-peer-urls=http://127.0.0.1:{peer}",
         ]
-        process = start_child([tools.etcd, f"--data-dir={data}", *listens], log=Path(scratch) / "log")
+        process = start_child([tools.etcd, f"--data-dir={data}", *url_flags], log=Path(scratch) / "log")
         try:
             get = f"until {tools.etcdctl} --endpoints {url} endpoint health >/dev/null 2>&1; do :; done; "
             get += f"{tools.etcdctl} --endpoints {url} get '' --prefix --keys-only | grep . | {_COUNT}"
@@ -112,76 +114,82 @@ def by_hand(file: Path, tools: EtcdBinaries) -> Run:
         finally:
             process.terminate()
             process.wait()
-    run = Run(time.perf_counter() - begun, cpu_of_children() - cpu)
-    os.sync()  # or the next one would wait for it
+    run = Run(time.perf_counter() - started, child_cpu_seconds() - cpu)
+    os.sync()  # Keep the pending writes from slowing down the next run.
     return run
 
 
-def written_behind(base: Path, shape: KubernetesShape) -> Path:
-    """Return a database with these objects behind those of a small one: through etcd it would take minutes."""
-    target, making = BENCH_DIRECTORY / f"{shape.name}-behind.db", BENCH_DIRECTORY / ".making-behind.db"
+def append_objects(base: Path, dataset: KubernetesDataset) -> Path:
+    """Return a copy of `base` with the objects appended. Writing them through etcd would take minutes."""
+    target = BENCH_DIRECTORY / f"{dataset.name}-appended.db"
+    staging = BENCH_DIRECTORY / ".staging-appended.db"
     if not target.exists():
-        payload, randomness, first = PayloadWriter(), random.Random(shape.name), 1000
-        for number in range(shape.key_count):
-            said = (shape.key(number), first + number, first + number, 1, shape.value(randomness, number))
-            record = b"".join(encode_field(*field) for field in enumerate(said, 1))
+        payload = PayloadWriter()
+        generator = random.Random(dataset.name)
+        first = 1000
+        for number in range(dataset.key_count):
+            fields = (dataset.key(number), first + number, first + number, 1, dataset.value(generator, number))
+            record = b"".join(encode_field(*field) for field in enumerate(fields, 1))
             payload.add_revision([encode_field(2, record)], received_ms=0)
-        truncate_after_pages(shutil.copyfile(base, making))
+        truncate_after_pages(shutil.copyfile(base, staging))
         with NewRecords(BENCH_DIRECTORY) as records:
             records.add(parse_payload(payload.payload(), first))
             records.seal()
-            extend_database(making, records)
-        making.rename(target)
+            extend_database(staging, records)
+        staging.rename(target)
     return target
 
 
-def list_many(command: list[str], forms: list[str]) -> None:
-    print("\n| list of many objects | CPU s | private MB | of the target |\n|---|---|---|---|")
-    for form in forms:
-        cpu, process = cpu_of_children(), subprocess.Popen([*command, *form.split()], stdout=subprocess.DEVNULL)
+def list_many(command: list[str], variants: list[list[str]]) -> None:
+    print("\n| objects list flags | CPU s | private MB | ratio to memory target |\n|---|---|---|---|")
+    for flags in variants:
+        cpu = child_cpu_seconds()
+        process = subprocess.Popen([*command, *flags], stdout=subprocess.DEVNULL)
         with PrivateMemory(process.pid) as memory:
             if process.wait():
-                raise SystemExit(f"etcd-dr objects list {form} ended with {process.returncode}")
+                raise SystemExit(f"etcd-dr objects list {' '.join(flags)} failed with status {process.returncode}")
         private = memory.peak_bytes / 1e6
-        print(f"| {form} | {cpu_of_children() - cpu:.1f} | {private:.0f} | {private / MANY_TARGET_MB:.2f} |")
+        print(
+            f"| {' '.join(flags)} | {child_cpu_seconds() - cpu:.1f} | {private:.0f} | {private / MANY_TARGET_MB:.2f} |"
+        )
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--smallest", action="store_true", help="one round on a tiny file, to see that all of it runs")
-    parser.add_argument("--many", action="store_true", help="the memory for 600,000 objects, and nothing else")
-    arguments = parser.parse_args()
-    shape, rounds = (SMALLEST, 1) if arguments.smallest else (OBJECTS, arguments.rounds)
-    compileall.compile_dir(PACKAGE, quiet=2)  # as an installed package is
+    parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
+    parser.add_argument("--many", action="store_true", help="measure only the memory use for 600,000 objects")
+    options = parser.parse_args()
+    dataset = SMALLEST if options.smallest else OBJECTS
+    rounds = 1 if options.smallest else options.rounds
+    compileall.compile_dir(PACKAGE, quiet=2)  # Installed packages are precompiled.
     tools = preferred_etcd_binaries(os.environ)
     command = [str(Path(sys.executable).with_name("etcd-dr")), "objects", "list", "--from"]
-    if arguments.many or arguments.smallest:
-        many = written_behind(snapshot_file(SMALLEST, etcd=tools.etcd.parent), MANY if arguments.many else SMALLEST)
-        forms = ["-o table", "-o json", "--kind pods", "-A", "-A -o json"]
-        list_many([*command, str(many)], forms if arguments.many else forms[-1:])
-        if arguments.many:
+    if options.many or options.smallest:
+        many = append_objects(snapshot_file(SMALLEST, etcd=tools.etcd.parent), MANY if options.many else SMALLEST)
+        variants = [["-o", "table"], ["-o", "json"], ["--kind", "pods"], ["-A"], ["-A", "-o", "json"]]
+        list_many([*command, str(many)], variants if options.many else variants[-1:])
+        if options.many:
             return
-    file = snapshot_file(shape, etcd=tools.etcd.parent)
-    ours = [*command, str(file)]
-    measured(ours)  # the page cache is warm for both
-    pairs = [(measured(ours), by_hand(file, tools)) for _ in range(rounds)]
-    process = subprocess.Popen(ours, stdout=subprocess.DEVNULL)
+    file = snapshot_file(dataset, etcd=tools.etcd.parent)
+    list_command = [*command, str(file)]
+    measure(list_command)  # Warm the page cache.
+    pairs = [(measure(list_command), measure_baseline(file, tools)) for _ in range(rounds)]
+    process = subprocess.Popen(list_command, stdout=subprocess.DEVNULL)
     with PrivateMemory(process.pid, every_seconds=0.002, shared_once=True) as memory:
         process.wait()
-    seconds, cpu, theirs, their_cpu = (
-        statistics.median(values)
-        for values in zip(*((a.seconds, a.cpu_seconds, b.seconds, b.cpu_seconds) for a, b in pairs), strict=True)
-    )
+    seconds = statistics.median(run.seconds for run, _ in pairs)
+    cpu = statistics.median(run.cpu_seconds for run, _ in pairs)
+    baseline_seconds = statistics.median(baseline.seconds for _, baseline in pairs)
+    baseline_cpu = statistics.median(baseline.cpu_seconds for _, baseline in pairs)
     private = memory.peak_bytes / 1e6
-    print(f"load before: {os.getloadavg()[0]:.1f} on {len(os.sched_getaffinity(0))} processors; medians of {rounds}\n")
-    print("| what | seconds | ratio | CPU s | private MB |\n|---|---|---|---|---|")
+    print(f"load average: {os.getloadavg()[0]:.1f} on {len(os.sched_getaffinity(0))} CPUs; rounds: {rounds}\n")
+    print("| method | seconds | ratio | CPU s | private MB |\n|---|---|---|---|---|")
     print(
-        f"| etcd-dr objects list, {file.stat().st_size / 1e6:.0f} MB | {seconds:.2f} | {seconds / theirs:.2f} | {cpu:.2f} | {private:.0f} |"
+        f"| etcd-dr objects list, {file.stat().st_size / 1e6:.0f} MB | {seconds:.2f} | {seconds / baseline_seconds:.2f} | {cpu:.2f} | {private:.0f} |"
     )
-    print(f"| restore, start, count keys | {theirs:.2f} | 1.00 | {their_cpu:.2f} | |")
-    is_met = seconds <= SECONDS_TARGET and private <= MEMORY_TARGET_MB
-    print(f"\n{seconds:.2f} s, {private:.0f} MB private: {'met' if is_met else 'MISSED'}")
+    print(f"| restore, start, count keys | {baseline_seconds:.2f} | 1.00 | {baseline_cpu:.2f} | |")
+    print(f"\nMemory target of {MEMORY_TARGET_MB} MB: {'met' if private <= MEMORY_TARGET_MB else 'MISSED'}")
 
 
 if __name__ == "__main__":

@@ -1,13 +1,13 @@
-"""A recovery of three members from S3, beside the bare minimum of the same work.
+"""Compares a recovery of three members from S3 with a minimal baseline.
 
-Ours: everything that `recover run` does between the confirmation and the verified cluster: looks, journal here and in
-the store, one download, every proof, one restore and its copies, three data directories placed, three members started,
-hashes compared. Then the first snapshot of the new cluster, which is not counted: the cluster serves by then.
+The time for etcd-dr covers `recover run` from the confirmation until the cluster is verified. It includes the checks,
+both journals, the download, verification, building and installing three data directories, starting the members and
+comparing their hashes. It excludes the final snapshot, because the cluster is already serving requests by then.
 
-The minimum: the object downloaded and opened once, one `etcdutl snapshot restore`, and members started on ready data
-until they serve: one of them, and three at once, because all of them share this machine's processors here.
+The baseline downloads and decodes the snapshot, runs `etcdutl snapshot restore` once, and starts members on prepared
+data. It is measured with one member and with three, because the members share this machine's CPUs.
 
-Targets, with three started at once: 1.15 times the minimum for 99 MB, 1.1 for 1.3 GB.
+Targets: at most 1.15 times the three-member baseline for 99 MB, and 1.1 times for 1.3 GB.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_recovery.py [--rounds 3] [--only NAME] [--smallest]
 """
@@ -22,12 +22,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Shape, snapshot_file
+from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.kubernetes_values import pod_value
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.domain.recovery.plan import Plan
@@ -44,16 +44,16 @@ from real.recovery_rig import RecoveryRig
 from real.store_settings import open_bucket, s3_section
 
 BUCKET = "bench"
-TARGETS = {"72k-pods": 1.15, "950k-pods": 1.1}
-SHAPES = (
-    Shape("72k-pods", 72_000, 1024, make_value=pod_value),
-    Shape("950k-pods", 950_000, 1024, make_value=pod_value),
+RATIO_TARGETS = {"72k-pods": 1.15, "950k-pods": 1.1}
+DATASETS = (
+    Dataset("72k-pods", 72_000, 1024, make_value=pod_value),
+    Dataset("950k-pods", 950_000, 1024, make_value=pod_value),
 )
 _NOT_COUNTED = ("accept-cluster-id", "take-snapshot")
 
 
 @dataclass(frozen=True, slots=True)
-class Minimum:
+class Baseline:
     download: float
     restore: float
     start_one: float
@@ -66,44 +66,50 @@ class Minimum:
 @dataclass(frozen=True, slots=True)
 class Round:
     report: RecoveryReport
-    minimum: Minimum
+    baseline: Baseline
     database_bytes: int
 
     @property
     def phases(self) -> dict[str, float]:
-        return {f"{p.phase} {p.title}": p.seconds for p in self.report.phases if p.title not in _NOT_COUNTED}
+        return {
+            f"{phase.phase} {phase.title}": phase.seconds
+            for phase in self.report.phases
+            if phase.title not in _NOT_COUNTED
+        }
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", help="the name of one shape")
-    parser.add_argument("--smallest", action="store_true", help="one round on a tiny file, to see that all of it runs")
+    parser.add_argument("--only", help="measure only the dataset with this name")
+    parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
     options = parser.parse_args()
     binaries = preferred_etcd_binaries(os.environ)
-    shapes, rounds = [shape for shape in SHAPES if options.only in (None, shape.name)], options.rounds
+    datasets = [dataset for dataset in DATASETS if options.only in (None, dataset.name)]
+    rounds = options.rounds
     if options.smallest:
-        shapes, rounds = [SMALLEST], 1
-    for shape in shapes:
-        measured = [measure(shape, binaries) for _ in range(rounds)]
-        print("\n".join(table(shape, measured)), flush=True)
+        datasets = [SMALLEST]
+        rounds = 1
+    for dataset in datasets:
+        results = [measure(dataset, binaries) for _ in range(rounds)]
+        print("\n".join(format_table(dataset, results)), flush=True)
     return 0
 
 
-def measure(shape: Shape, binaries: EtcdBinaries) -> Round:
-    """Recover three wiped members once, and measure the minimum right afterwards."""
-    file = snapshot_file(shape, etcd=binaries.etcd.parent)
-    with lost_cluster(file, binaries) as rig:
-        plan = rig.restore_plan()
-        outcome = rig.run(plan)
-        minimum = measure_minimum(rig, plan, binaries)
-    print(f"{shape.name}: {outcome.report.recovery_seconds} {minimum}", file=sys.stderr)
-    return Round(outcome.report, minimum, file.stat().st_size)
+def measure(dataset: Dataset, binaries: EtcdBinaries) -> Round:
+    """Recover three wiped members, and then measure the baseline."""
+    file = snapshot_file(dataset, etcd=binaries.etcd.parent)
+    with wiped_cluster(file, binaries) as driver:
+        plan = driver.restore_plan()
+        outcome = driver.run(plan)
+        baseline = measure_baseline(driver, plan, binaries)
+    print(f"{dataset.name}: {outcome.report.recovery_seconds} {baseline}", file=sys.stderr)
+    return Round(outcome.report, baseline, file.stat().st_size)
 
 
 @contextmanager
-def lost_cluster(file: Path, binaries: EtcdBinaries) -> Iterator[RecoveryRig]:
-    """Lend three nodes without data, and a bucket with one snapshot."""
+def wiped_cluster(file: Path, binaries: EtcdBinaries) -> Iterator[RecoveryRig]:
+    """Provide three wiped members and a bucket with one snapshot."""
     BENCH_DIRECTORY.mkdir(exist_ok=True)
     settings = ClusterSettings(
         quota_bytes=16 << 30, durable=True, heartbeat_milliseconds=100, election_milliseconds=1000
@@ -115,16 +121,15 @@ def lost_cluster(file: Path, binaries: EtcdBinaries) -> Iterator[RecoveryRig]:
             LocalCluster(directory / "cluster", binaries=binaries, settings=settings) as cluster,
         ):
             store = open_bucket(s3_section(s3, s3.make_bucket(BUCKET), directory / "keys", part_size_bytes=16 << 20))
-            with RecoveryRig(cluster, directory, store=store) as rig:
-                keep(file, rig)
-                rig.wipe("m1", "m2", "m3")
-                yield rig
+            with RecoveryRig(cluster, directory, store=store) as driver:
+                import_snapshot(file, driver)
+                driver.wipe("m1", "m2", "m3")
+                yield driver
 
 
-def keep(file: Path, rig: RecoveryRig) -> None:
-    """Put the file into the store as a snapshot."""
-    snapshots = rig.snapshots
-    ports = GivenToolset(
+def import_snapshot(file: Path, driver: RecoveryRig) -> None:
+    snapshots = driver.snapshots
+    dependencies = GivenToolset(
         scratch=snapshots.scratch,
         decoder=snapshots.decoder,
         context=snapshots.context,
@@ -132,26 +137,26 @@ def keep(file: Path, rig: RecoveryRig) -> None:
         layout=LAYOUT,
         encoder=snapshots.encoder,
     )
-    import_file(file, ImportRequest(taken_by="bench"), snapshots.catalog, dependencies=ports)
+    import_file(file, ImportRequest(taken_by="bench"), snapshots.catalog, dependencies=dependencies)
 
 
-def measure_minimum(rig: RecoveryRig, plan: Plan, binaries: EtcdBinaries) -> Minimum:
-    rig.end_all()
-    work = rig.directory / "minimum"
+def measure_baseline(driver: RecoveryRig, plan: Plan, binaries: EtcdBinaries) -> Baseline:
+    driver.end_all()
+    work = driver.directory / "baseline"
     work.mkdir()
-    snapshot = rig.snapshots.catalog.snapshots[0]
+    snapshot = driver.snapshots.catalog.snapshots[0]
     download = timed(
         lambda: fetch_snapshot(
-            Archive(rig.snapshots.store, LAYOUT, fake_context()),
+            Archive(driver.snapshots.store, LAYOUT, fake_context()),
             snapshot.manifest,
             work / "snapshot.db",
-            decoder=rig.snapshots.decoder,
+            decoder=driver.snapshots.decoder,
             files=AtomicFileSink(),
         )
     )
     restore = timed(lambda: restore_once(plan, work, binaries))
-    one = start_one(rig, plan, work)
-    return Minimum(download, restore, one, start_three(rig))
+    one = start_one(driver, plan, work)
+    return Baseline(download, restore, one, start_three(driver))
 
 
 def restore_once(plan: Plan, work: Path, binaries: EtcdBinaries) -> None:
@@ -166,53 +171,58 @@ def restore_once(plan: Plan, work: Path, binaries: EtcdBinaries) -> None:
         "--name=m1",
         f"--initial-cluster=m1={url}",
         f"--initial-advertise-peer-urls={url}",
-        "--initial-cluster-token=minimum",
+        "--initial-cluster-token=baseline",
     ]
     if step.bump_revision:
         command += [f"--bump-revision={step.bump_revision}", "--mark-compacted"]
     subprocess.run(command, check=True, capture_output=True)
 
 
-def start_one(rig: RecoveryRig, plan: Plan, work: Path) -> float:
-    """Start a cluster of one on the directory that was just restored, and end it."""
-    member = rig.cluster.member("m1")
-    aside = member.data_dir.with_name("m1.recovered")
-    member.data_dir.rename(aside)
+def start_one(driver: RecoveryRig, plan: Plan, work: Path) -> float:
+    """Time the start of a single member on the restored data directory, and then stop it."""
+    member = driver.cluster.member("m1")
+    recovered_dir = member.data_dir.with_name("m1.recovered")
+    member.data_dir.rename(recovered_dir)
     (work / "data").rename(member.data_dir)
     seconds = timed(lambda: (member.start(), member.wait_until_healthy(deadline_seconds=300)))
     member.kill()
     shutil.rmtree(member.data_dir)
-    aside.rename(member.data_dir)
+    recovered_dir.rename(member.data_dir)
     return seconds
 
 
-def start_three(rig: RecoveryRig) -> float:
-    """Start the recovered members again, from cold."""
-    return timed(lambda: (rig.cluster.start(), rig.cluster.wait_until_healthy(deadline_seconds=300)))
+def start_three(driver: RecoveryRig) -> float:
+    """Time a cold start of the three recovered members."""
+    return timed(lambda: (driver.cluster.start(), driver.cluster.wait_until_healthy(deadline_seconds=300)))
 
 
-def timed(act: object) -> float:
-    began = time.perf_counter()
-    act()  # type: ignore[operator]  # a lambda of the lines above
-    return time.perf_counter() - began
+def timed(action: Callable[[], object]) -> float:
+    started = time.perf_counter()
+    action()
+    return time.perf_counter() - started
 
 
-def table(shape: Shape, rounds: Sequence[Round]) -> list[str]:
+def format_table(dataset: Dataset, rounds: Sequence[Round]) -> list[str]:
     size = rounds[0].database_bytes / 1e6
-    total = statistics.median(r.report.recovery_seconds or 0 for r in rounds)
-    minimum = {name: statistics.median(getattr(r.minimum, name) for r in rounds) for name in Minimum.__slots__}
-    one = statistics.median(r.minimum.seconds(members=1) for r in rounds)
-    three = statistics.median(r.minimum.seconds(members=3) for r in rounds)
-    lines = [f"## {shape.name}, {size:.0f} MB", "", "| phase | seconds |", "| --- | ---: |"]
-    lines += [f"| {name} | {statistics.median(r.phases[name] for r in rounds):.2f} |" for name in rounds[0].phases]
-    target = TARGETS.get(shape.name, max(TARGETS.values()))
-    parts = f"download {minimum['download']:.2f} + restore {minimum['restore']:.2f}"
+    total = statistics.median(result.report.recovery_seconds or 0 for result in rounds)
+    download = statistics.median(result.baseline.download for result in rounds)
+    restore = statistics.median(result.baseline.restore for result in rounds)
+    startup_one = statistics.median(result.baseline.start_one for result in rounds)
+    startup_three = statistics.median(result.baseline.start_three for result in rounds)
+    one = statistics.median(result.baseline.seconds(members=1) for result in rounds)
+    three = statistics.median(result.baseline.seconds(members=3) for result in rounds)
+    lines = [f"## {dataset.name}, {size:.0f} MB", "", "| phase | seconds |", "| --- | ---: |"]
     lines += [
-        f"| **whole, to the verified cluster** | **{total:.2f}** |",
-        f"| minimum: {parts} + start of one {minimum['start_one']:.2f} | {one:.2f} |",
-        f"| the same with three members started at once: {minimum['start_three']:.2f} | {three:.2f} |",
+        f"| {name} | {statistics.median(result.phases[name] for result in rounds):.2f} |" for name in rounds[0].phases
+    ]
+    target = RATIO_TARGETS.get(dataset.name, max(RATIO_TARGETS.values()))
+    parts = f"download {download:.2f} + restore {restore:.2f}"
+    lines += [
+        f"| **total until the cluster is verified** | **{total:.2f}** |",
+        f"| one-member baseline: {parts} + start {startup_one:.2f} | {one:.2f} |",
+        f"| three-member baseline: {parts} + start {startup_three:.2f} | {three:.2f} |",
         "",
-        f"Ratio: {total / one:.2f} ({total / three:.2f} with three started at once); target {target}.",
+        f"Ratio: {total / one:.2f} for one member, {total / three:.2f} for three members; target {target}.",
         "",
     ]
     return lines

@@ -1,10 +1,12 @@
-"""(h) What it costs that records are signed: a long `snapshot list` with and without trusted signers, and one signature.
+"""Measures `snapshot list` with and without a trusted signer, and the time to sign and verify one record.
 
-The list is of 1,000 snapshots in a directory, each with two proofs, of which every manifest names the one before. Both calls read the
-same store in turns, as whole processes, output to a pipe. Medians, and the ratio of their processor times.
+The store is a directory with 1,000 snapshots, each with two verification results. The two commands alternate, and write
+their output to a pipe. The script prints the median times of the entire processes, and the ratio of their CPU times.
 
-Seen: 1.03 times as long with a trusted signer, 0.06 ms to sign, 0.17 ms to check. Only the newest manifest's signature is checked, because
-each signed one vouches for the one before it. Targets: 1.1 times, and 5 ms.
+Each manifest contains the digest of its predecessor, so only the newest signature needs to be verified. The measured
+ratio was 1.03. Signing took 0.06 ms, and verification took 0.17 ms.
+
+Target: a ratio of at most 1.1.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_signatures.py [--calls 15] [--smallest]
 """
@@ -33,7 +35,8 @@ from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person
 
-SNAPSHOTS, SIGNATURES = 1000, 500
+SNAPSHOTS = 1000
+SIGNATURES = 500
 LAYOUT = ClusterLayout("", "prod")
 PROGRAM = str(Path(sys.executable).parent / "etcd-dr")
 
@@ -41,43 +44,48 @@ PROGRAM = str(Path(sys.executable).parent / "etcd-dr")
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--calls", type=int, default=15)
-    parser.add_argument(
-        "--smallest", action="store_true", help="one call over two snapshots, to see that all of it runs"
-    )
-    said = parser.parse_args()
-    snapshots, calls = (2, 1) if said.smallest else (SNAPSHOTS, said.calls)
+    parser.add_argument("--smallest", action="store_true", help="run once with two snapshots as a smoke test")
+    options = parser.parse_args()
+    snapshots = 2 if options.smallest else SNAPSHOTS
+    calls = 1 if options.smallest else options.calls
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         owner = Person(directory, "owner")
-        fill(directory / "store", owner, snapshots)
-        plain, judged = (configured(directory, signers) for signers in ([], [owner.line]))
-        pairs = [(seconds(plain), seconds(judged)) for _ in range(calls)]
-        for what, timed in zip(
-            (f"snapshot list ({snapshots})", "the same, trusting a signer"), zip(*pairs, strict=True), strict=True
+        fill_store(directory / "store", owner, snapshots)
+        without_signer, with_signer = (list_command(directory, signers) for signers in ([], [owner.line]))
+        pairs = [(time_command(without_signer), time_command(with_signer)) for _ in range(calls)]
+        for label, timings in zip(
+            (f"snapshot list ({snapshots})", "with a trusted signer"), zip(*pairs, strict=True), strict=True
         ):
-            wall, processor = (statistics.median(each) * 1000 for each in zip(*timed, strict=True))
-            print(f"| {what} | {wall:.0f} ms | {processor:.0f} ms of CPU |")
+            wall_ms, cpu_ms = (statistics.median(column) * 1000 for column in zip(*timings, strict=True))
+            print(f"| {label} | {wall_ms:.0f} ms | {cpu_ms:.0f} ms of CPU |")
         print(f"Ratio: {cpu_ratio((cpu for _, (_, cpu) in pairs), (cpu for (_, cpu), _ in pairs)):.2f}; target 1.1.")
-        signing, checking = one_signature(owner, 1 if said.smallest else SIGNATURES)
-        print(f"| one signature | {signing * 1000:.3f} ms |")
-        print(f"| its check | {checking * 1000:.3f} ms |")
+        signing, verifying = time_signature(owner, 1 if options.smallest else SIGNATURES)
+        print(f"| sign one record | {signing * 1000:.3f} ms |")
+        print(f"| verify one record | {verifying * 1000:.3f} ms |")
 
 
-def fill(directory: Path, owner: Person, count: int) -> None:
-    """Store as many signed snapshots, an hour apart, the last one now."""
-    store, now = FakeObjectStore(), datetime.now(UTC).replace(microsecond=0)
+def fill_store(directory: Path, owner: Person, count: int) -> None:
+    """Store `count` signed snapshots at hourly intervals, ending an hour ago."""
+    store = FakeObjectStore()
+    now = datetime.now(UTC).replace(microsecond=0)
     store.signatures = owner.signatures(trusting=[owner])
     for number in range(count, 0, -1):
-        made = snapshot(now - number * timedelta(hours=1), stored=b"x" * 100)
-        names = {str(VerificationName(each.level, each.at, made.id.token)): each for each in made.verifications}
-        manifest = made.manifest.replace(
-            proofs_at_commit={name: each.model_dump(mode="json") for name, each in names.items()},
+        entry = snapshot(now - number * timedelta(hours=1), stored=b"x" * 100)
+        verifications = {
+            str(VerificationName(verification.level, verification.at, entry.id.token)): verification
+            for verification in entry.verifications
+        }
+        manifest = entry.manifest.replace(
+            proofs_at_commit={
+                name: verification.model_dump(mode="json") for name, verification in verifications.items()
+            },
             previous=read_unreferenced_snapshots(Archive(store, LAYOUT, fake_context())),
         )
-        store.plant(LAYOUT.data(made.id), b"x" * 100)
-        for name, each in names.items():
-            key = f"{LAYOUT.verifications(made.id)}{name}"
-            store.plant(key, store.signatures.sign(canonical_json(each), record_path=LAYOUT.signing_path(key)))
+        store.plant(LAYOUT.data(entry.id), b"x" * 100)
+        for name, verification in verifications.items():
+            key = f"{LAYOUT.verifications(entry.id)}{name}"
+            store.plant(key, store.signatures.sign(canonical_json(verification), record_path=LAYOUT.signing_path(key)))
         put_manifest(Archive(store, LAYOUT, fake_context()), manifest)
     for key in store.keys:
         path = directory / key
@@ -85,44 +93,46 @@ def fill(directory: Path, owner: Person, count: int) -> None:
         path.write_bytes(store.body(key))
 
 
-def configured(directory: Path, signers: list[str]) -> list[str]:
-    """Return the list as somebody calls it who has a configuration, and trusts these."""
+def list_command(directory: Path, signers: list[str]) -> list[str]:
+    """Write a configuration that trusts these signers, and return a `snapshot list` command that uses it."""
     file = directory / f"{len(signers)}.yaml"
     lines = [
         f"stores: [{{name: s, directory: {{path: {directory}/store}}}}]",
         "clusters: [{name: prod, store: s, etcd: {endpoints: 'http://127.0.0.1:2379'}}]",
-        *(f"trust: {{signers: ['{each}']}}" for each in signers),
+        *(f"trust: {{signers: ['{signer}']}}" for signer in signers),
     ]
     file.write_text("\n".join(lines))
     return [PROGRAM, "snapshot", "list", "--config", str(file)]
 
 
-def seconds(command: list[str]) -> tuple[float, float]:
-    """Return wall and processor seconds of one call."""
-    begun = time.perf_counter()
+def time_command(command: list[str]) -> tuple[float, float]:
+    """Return the wall-clock and CPU seconds of one run."""
+    started = time.perf_counter()
     child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
     assert child.stdout is not None
     child.stdout.read()
     _, status, usage = os.wait4(child.pid, 0)
     child.returncode = os.waitstatus_to_exitcode(status)
     if child.returncode != 0:
-        raise SystemExit(f"{' '.join(command)} ended with {child.returncode}")
-    return time.perf_counter() - begun, usage.ru_utime + usage.ru_stime
+        raise SystemExit(f"{' '.join(command)} failed with status {child.returncode}")
+    return time.perf_counter() - started, usage.ru_utime + usage.ru_stime
 
 
-def one_signature(owner: Person, times: int) -> tuple[float, float]:
-    """Return the median seconds of signing a manifest, and of checking it."""
-    signatures, record = owner.signatures(trusting=[owner]), canonical_json(snapshot("2026-08-20").manifest)
+def time_signature(owner: Person, times: int) -> tuple[float, float]:
+    """Return the median seconds to sign a manifest and to verify its signature."""
+    signatures = owner.signatures(trusting=[owner])
+    record = canonical_json(snapshot("2026-08-20").manifest)
     signatures.sign(record, record_path="prod/any")
-    signing, checking = [], []
+    signing = []
+    verifying = []
     for _ in range(times):
-        begun = time.perf_counter()
+        started = time.perf_counter()
         signed = signatures.sign(record, record_path="prod/any")
-        between = time.perf_counter()
+        signed_at = time.perf_counter()
         assert signatures.verify(SignedRecord.of(signed), record_path="prod/any").is_acceptable
-        signing.append(between - begun)
-        checking.append(time.perf_counter() - between)
-    return statistics.median(signing), statistics.median(checking)
+        signing.append(signed_at - started)
+        verifying.append(time.perf_counter() - signed_at)
+    return statistics.median(signing), statistics.median(verifying)
 
 
 if __name__ == "__main__":

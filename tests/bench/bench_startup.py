@@ -1,14 +1,14 @@
-"""(d) How long somebody waits who types a command: `--help`, `version`, `snapshot list`, beside stock programs.
+"""Compares the run time of `--help`, `version` and `snapshot list` with that of other command-line tools.
 
-Each row is one call as a person makes it: a fresh process, output to a pipe, files in the page cache. `list` is over a
-directory store with 50 snapshots, and over a real S3 server on this machine. A bare Python is the floor that no
-command in Python gets below; etcdctl and rclone are programs in Go that people are used to.
+Each run is a new process that writes to a pipe. Its files are in the page cache, and the bytecode is precompiled.
+`snapshot list` reads 50 snapshots from a directory and from a local S3 server.
 
-Medians and the slowest of all calls, and the processor time of one call, in milliseconds; and how many times that of a
-bare Python it is, which is called in turns with each of them.
+`python -c pass` is the lower bound for any Python program. `boto3 client` creates a client without sending a request,
+which is the lower bound for listing a bucket. etcdctl and rclone are familiar Go programs for comparison.
 
-`boto3 client` makes one and asks nothing: no list of a bucket is quicker. Targets: a CPU ratio of at most 6 for
-`--help`, 0.15 s for the directory, 0.4 s for S3. The package is compiled to bytecode first, as an installer does.
+The table shows the median and maximum duration, the CPU time, and its ratio to alternating runs of `python -c pass`.
+
+Target: a CPU ratio of at most 6 for `--help`.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_startup.py [--calls 15] [--smallest]
 """
@@ -44,16 +44,15 @@ BARE_PYTHON = (sys.executable, "-c", "pass")
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--calls", type=int, default=15)
-    parser.add_argument(
-        "--smallest", action="store_true", help="one call over two snapshots, to see that all of it runs"
-    )
-    said = parser.parse_args()
-    snapshots, calls = (2, 1) if said.smallest else (SNAPSHOTS, said.calls)
+    parser.add_argument("--smallest", action="store_true", help="run once with two snapshots as a smoke test")
+    options = parser.parse_args()
+    snapshots = 2 if options.smallest else SNAPSHOTS
+    calls = 1 if options.smallest else options.calls
     compileall.compile_dir(Path(etcd_dr.__file__).parent, quiet=1)
-    print(f"| {'call':<40} | median ms | slowest ms | CPU ms | CPU ratio |")
+    print(f"| {'command':<40} | median ms | slowest ms | CPU ms | CPU ratio |")
     print(f"|{'-' * 42}|----------:|-----------:|-------:|----------:|")
     measure("python -c pass", BARE_PYTHON, calls)
-    for name, command in stock_programs():
+    for name, command in reference_commands():
         measure(name, command, calls)
     keys = "region_name='x', aws_access_key_id='x', aws_secret_access_key='x'"
     measure("boto3 client", [sys.executable, "-c", f"import boto3; boto3.client('s3', {keys})"], calls)
@@ -64,32 +63,28 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         (directory / "store").mkdir()
-        fill(str(directory / "store"), directory, snapshots)
-        words = [*PROGRAM, "snapshot", "list", "--store"]
-        measure(f"etcd-dr snapshot list ({snapshots}, directory)", [*words, str(directory / "store")], calls)
+        fill_store(str(directory / "store"), directory, snapshots)
+        list_command = [*PROGRAM, "snapshot", "list", "--store"]
+        measure(f"etcd-dr snapshot list ({snapshots}, directory)", [*list_command, str(directory / "store")], calls)
         with WeedS3(directory / "s3") as server:
             url = bucket_url(server, directory)
-            fill(url, directory, snapshots)
-            measure(f"etcd-dr snapshot list ({snapshots}, S3)", [*words, url], calls)
+            fill_store(url, directory, snapshots)
+            measure(f"etcd-dr snapshot list ({snapshots}, S3)", [*list_command, url], calls)
 
 
-def stock_programs() -> list[tuple[str, list[str]]]:
-    """Return the programs at hand that people know, each with its quickest call."""
-    found = []
+def reference_commands() -> list[tuple[str, list[str]]]:
+    """Return the name and the fastest command of each installed reference tool."""
+    commands = []
     try:
-        found.append(("etcdctl version", [str(preferred_etcd_binaries(os.environ).etcdctl), "version"]))
+        commands.append(("etcdctl version", [str(preferred_etcd_binaries(os.environ).etcdctl), "version"]))
     except ToolMissing:
-        print("| etcdctl: not at hand |", file=sys.stderr)
+        print("| etcdctl: not installed |", file=sys.stderr)
     for name in ("rclone", "restic", "aws"):
         path = shutil.which(name, path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
         if path is not None:
-            found.append(
-                (
-                    f"{name} {'--version' if name == 'aws' else 'version'}",
-                    [path, "version" if name != "aws" else "--version"],
-                )
-            )
-    return found
+            argument = "--version" if name == "aws" else "version"
+            commands.append((f"{name} {argument}", [path, argument]))
+    return commands
 
 
 def bucket_url(server: WeedS3, directory: Path) -> str:
@@ -99,8 +94,8 @@ def bucket_url(server: WeedS3, directory: Path) -> str:
     return f"s3://{server.make_bucket('startup')}?endpoint={server.endpoint}&region=us-east-1&{keys}"
 
 
-def fill(store: str, directory: Path, snapshots: int) -> None:
-    """Import as many small snapshots, all different, in one call."""
+def fill_store(store: str, directory: Path, snapshots: int) -> None:
+    """Import distinct small snapshots with one command."""
     files = []
     for number in range(snapshots):
         database = EtcdDatabase.of_keys(10 + number).to_bytes()
@@ -115,27 +110,27 @@ def fill(store: str, directory: Path, snapshots: int) -> None:
 
 
 def measure(name: str, command: Sequence[str], calls: int) -> None:
-    pairs = [(one_call(command), one_call(BARE_PYTHON)) for _ in range(calls)]
-    walls, processor = zip(*(ours for ours, _ in pairs), strict=True)
-    ratio = cpu_ratio(processor, (cpu for _, (_, cpu) in pairs))
+    pairs = [(time_command(command), time_command(BARE_PYTHON)) for _ in range(calls)]
+    durations, cpu_times = zip(*(timing for timing, _ in pairs), strict=True)
+    ratio = cpu_ratio(cpu_times, (cpu for _, (_, cpu) in pairs))
     print(
-        f"| {name:<40} | {statistics.median(walls) * 1000:9.0f} | {max(walls) * 1000:10.0f} "
-        f"| {statistics.median(processor) * 1000:6.0f} | {ratio:9.1f} |",
+        f"| {name:<40} | {statistics.median(durations) * 1000:9.0f} | {max(durations) * 1000:10.0f} "
+        f"| {statistics.median(cpu_times) * 1000:6.0f} | {ratio:9.1f} |",
         flush=True,
     )
 
 
-def one_call(command: Sequence[str]) -> tuple[float, float]:
-    """Return wall and processor seconds of one call."""
-    begun = time.perf_counter()
+def time_command(command: Sequence[str]) -> tuple[float, float]:
+    """Return the wall-clock and CPU seconds of one run."""
+    started = time.perf_counter()
     child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     assert child.stdout is not None
     child.stdout.read()
     _, status, usage = os.wait4(child.pid, 0)
-    wall = time.perf_counter() - begun
+    wall = time.perf_counter() - started
     child.returncode = os.waitstatus_to_exitcode(status)
     if child.returncode != 0:
-        raise SystemExit(f"{' '.join(command)} ended with {child.returncode}")
+        raise SystemExit(f"{' '.join(command)} failed with status {child.returncode}")
     return wall, usage.ru_utime + usage.ru_stime
 
 

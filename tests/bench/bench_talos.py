@@ -1,14 +1,16 @@
-"""A snapshot through Talos' machine API, beside a bare read of the same stream.
+"""Compares a snapshot through the Talos machine API with a raw read of the same stream.
 
-The stream is 1 KiB messages over mutual TLS with Ed25519, from a node in a process of its own. *Bare* is grpclib's
-stub, iterated and thrown away. *Stream* is the adapter, with the SHA-256 that every snapshot gets. *Save* is the whole
-pipeline into a directory: scratch file, zstd, age, upload, read back, every page examined; its `receiving` phase is
-what compares with the bare read.
+A simulated node in a separate process sends 1 KiB messages over mutual TLS with Ed25519. The script measures:
 
-Seen: 1.2 times the bare read for the stream, 1.06 for `receiving`, which needs more than two processors for node, reader and compression:
-beside other work single rounds scatter between 0.5 and 1.8.
+- baseline: reads the stream with grpclib's stub and discards it.
+- stream: reads the stream with etcd-dr's adapter and computes its SHA-256 checksum.
+- save: runs `snapshot save` to a directory, including compression, encryption and verification. Only its `receiving`
+  phase is compared with the baseline.
 
-Target: stream and receiving at least 0.8 of the bare read.
+The measured throughput was 1.2 times the baseline for the stream, and 1.06 times for `receiving`. The node, the reader
+and compression need more than two CPUs, so single rounds vary between 0.5 and 1.8 on a busy machine.
+
+Target: at least 0.8 times the baseline throughput for both.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_talos.py [--file SNAPSHOT] [--megabytes 300] [--rounds 3]
         [--smallest]
@@ -44,53 +46,54 @@ from fakes.etcd_database import EtcdDatabase
 from real.peers.talos.pki import Authority
 from real.peers.talos.talosconfig import write_talosconfig
 
-TARGET = 0.8
+RATIO_TARGET = 0.8
 
 
 def main() -> None:
-    arguments = _arguments()
+    options = _parse_options()
     with tempfile.TemporaryDirectory(prefix="bench-talos-") as scratch:
         directory = Path(scratch)
-        if arguments.smallest:
-            arguments.file, arguments.rounds = directory / "tiny", 1
-            arguments.file.write_bytes(EtcdDatabase.of_keys(200).to_bytes())
-        size = _make_file(directory / "file", arguments.file, megabytes=arguments.megabytes)
-        with _node(directory) as config:
-            names: dict[str, Callable[[], float]] = {
-                "bare": lambda: _bare(config),
-                "stream": lambda: _stream(config),
+        if options.smallest:
+            options.file = directory / "tiny"
+            options.rounds = 1
+            options.file.write_bytes(EtcdDatabase.of_keys(200).to_bytes())
+        size = _make_file(directory / "file", options.file, megabytes=options.megabytes)
+        with _start_node(directory) as config:
+            methods: dict[str, Callable[[], float]] = {
+                "baseline": lambda: _measure_baseline(config),
+                "stream": lambda: _measure_stream(config),
             }
-            if arguments.file is not None:
-                names["save: receiving"] = lambda: _save(config, directory)
-            seconds: dict[str, list[float]] = {name: [] for name in names}
-            cpu: dict[str, list[float]] = {name: [] for name in names}
-            for _ in range(arguments.rounds):
-                for name, run in names.items():
-                    begun = _cpu_seconds()
+            if options.file is not None:
+                methods["save: receiving"] = lambda: _measure_save(config, directory)
+            seconds: dict[str, list[float]] = {name: [] for name in methods}
+            cpu: dict[str, list[float]] = {name: [] for name in methods}
+            for _ in range(options.rounds):
+                for name, run in methods.items():
+                    cpu_before = _cpu_seconds()
                     seconds[name].append(run())
-                    cpu[name].append(_cpu_seconds() - begun)
-    bare = statistics.median(seconds["bare"])
-    print(f"{size / 1e6:.0f} MB in messages of 1 KiB, medians of {arguments.rounds}")
-    for name, measured in seconds.items():
-        median = statistics.median(measured)
-        told = f"{name:16} {size / median / 1e6:6.1f} MB/s   {bare / median:.2f} of bare"
-        # Without the node, which runs beside it: on a busy machine processor time says more than the clock does.
-        whole = " for the whole command" if name.startswith("save") else ""
-        print(f"  {told}   {statistics.median(cpu[name]):.2f} s of CPU{whole}")
-    slowest = max(statistics.median(measured) for measured in seconds.values())
-    print(f"Target: at least {TARGET} of bare: {'met' if bare / slowest >= TARGET else 'MISSED'}")
+                    cpu[name].append(_cpu_seconds() - cpu_before)
+    baseline = statistics.median(seconds["baseline"])
+    print(f"{size / 1e6:.0f} MB in 1 KiB messages; rounds: {options.rounds}")
+    for name, durations in seconds.items():
+        median = statistics.median(durations)
+        throughput = f"{name:16} {size / median / 1e6:6.1f} MB/s   {baseline / median:.2f} of baseline"
+        # CPU time excludes the node. On a busy machine, it is more reliable than wall-clock time.
+        scope = " for the entire command" if name.startswith("save") else ""
+        print(f"  {throughput}   {statistics.median(cpu[name]):.2f} s of CPU{scope}")
+    slowest = max(statistics.median(durations) for durations in seconds.values())
+    print(f"Target: at least {RATIO_TARGET} of baseline: {'met' if baseline / slowest >= RATIO_TARGET else 'MISSED'}")
 
 
 def _cpu_seconds() -> float:
-    """Return the processor time of this process and of the commands that it ran to their end."""
-    ended = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time() + ended.ru_utime + ended.ru_stime
+    """Return the CPU time of this process and of its finished child processes."""
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + children.ru_utime + children.ru_stime
 
 
 def _make_file(target: Path, source: Path | None, *, megabytes: int) -> int:
     if source is not None:
         body = source.read_bytes()
-        target.write_bytes(body[: len(body) - len(body) % 512])  # without etcd's trailer, which the node appends
+        target.write_bytes(body[: len(body) - len(body) % 512])  # Drop the checksum, which the node appends.
     else:
         with target.open("wb") as file:
             for number in range(megabytes):
@@ -99,7 +102,7 @@ def _make_file(target: Path, source: Path | None, *, megabytes: int) -> int:
 
 
 @contextlib.contextmanager
-def _node(directory: Path) -> Iterator[Path]:
+def _start_node(directory: Path) -> Iterator[Path]:
     now = datetime.now(UTC)
     authority = Authority(
         "talos", is_ed25519=True, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(days=1)
@@ -129,52 +132,52 @@ def _node(directory: Path) -> Iterator[Path]:
         process.wait()
 
 
-def _bare(config: Path) -> float:
+def _measure_baseline(config: Path) -> float:
     context = read_talosconfig(config)
     host, port = context.nodes[0].split(":")
 
     async def read() -> float:
         channel = Channel(host, int(port), ssl=create_tls_context(context))
-        begun = time.perf_counter()
+        started = time.perf_counter()
         async with machine_grpc.MachineServiceStub(channel).EtcdSnapshot.open() as stream:
             await stream.send_message(machine_pb2.EtcdSnapshotRequest(), end=True)
             async for message in stream:
                 len(message.bytes)
-        seconds = time.perf_counter() - begun
+        seconds = time.perf_counter() - started
         channel.close()
         return seconds
 
     return asyncio.run(read())
 
 
-def _stream(config: Path) -> float:
-    fleet = TalosNodes(TalosSection(config_file=config), clock=SystemClock())
+def _measure_stream(config: Path) -> float:
+    nodes = TalosNodes(TalosSection(config_file=config), clock=SystemClock())
     digest = hashlib.sha256()
-    begun = time.perf_counter()
-    with contextlib.closing(fleet.open(fleet.nodes()[0])) as node:
+    started = time.perf_counter()
+    with contextlib.closing(nodes.open(nodes.nodes()[0])) as node:
         with node.snapshot(stall_deadline=30, total_deadline=600) as stream:
             for chunk in stream:
                 digest.update(chunk.blob)
-        return time.perf_counter() - begun
+        return time.perf_counter() - started
 
 
-def _save(config: Path, directory: Path) -> float:
+def _measure_save(config: Path, directory: Path) -> float:
     """Return the seconds of the phase in which the stream is received, hashed and written."""
     with tempfile.TemporaryDirectory(dir=directory) as store:
         command = [Path(sys.executable).with_name("etcd-dr"), "snapshot", "save", "-q", "-o", "json"]
         key = pyrage.x25519.Identity.generate().to_public()
-        words = ["--talosconfig", config, "--store", store, "--recipient", str(key)]
-        done = subprocess.run([*command, *words], capture_output=True, text=True, check=True)
-    [seconds] = [phase["seconds"] for phase in json.loads(done.stdout)["phases"] if phase["name"] == "receiving"]
+        flags = ["--talosconfig", config, "--store", store, "--recipient", str(key)]
+        result = subprocess.run([*command, *flags], capture_output=True, text=True, check=True)
+    [seconds] = [phase["seconds"] for phase in json.loads(result.stdout)["phases"] if phase["name"] == "receiving"]
     return float(seconds)
 
 
-def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--file", type=Path, help="a snapshot of etcd; without it no save is measured")
+def _parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--file", type=Path, help="serve this etcd snapshot, and also measure `snapshot save`")
     parser.add_argument("--megabytes", type=int, default=300)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--smallest", action="store_true", help="one round of a tiny file, to see that all of it runs")
+    parser.add_argument("--smallest", action="store_true", help="run one round with a tiny file as a smoke test")
     return parser.parse_args()
 
 

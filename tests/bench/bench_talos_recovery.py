@@ -1,9 +1,9 @@
-"""Two of three Talos nodes lost their disks: `recover run`, beside the same calls made by hand.
+"""Compares `recover run` with the manual procedure after two of three Talos nodes lose their disks.
 
-The nodes are the double of `tests/real/peers/talos` with the times of real ones (`REAL_PACE`) and a load balancer among the
-control plane's endpoints. By hand is what Talos' documentation asks for: a snapshot of the survivor, a reset, an upload and a
-bootstrap of the same node, without the time to type and to look. Counted until all three vote; ours also copies, compares and
-takes a snapshot.
+The nodes are simulated by `tests/real/peers/talos` with realistic delays, and the control plane's endpoints include a
+load balancer. The manual procedure follows the Talos documentation: take a snapshot of the survivor, reset it, upload
+the snapshot and bootstrap it. It is timed until all three members vote, without time for typing or reading. etcd-dr
+also copies the data, compares the members and takes a snapshot.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_talos_recovery.py [--smallest]
 """
@@ -28,69 +28,73 @@ from real.peers.talos.caller import reset_of
 from real.peers.talos.settings import REAL_PACE, Pace, TalosSettings
 from real.talos_site import Site
 
-_LONGEST_SECONDS = 900.0
+_TIMEOUT_SECONDS = 900.0
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
-        "--smallest", action="store_true", help="with the pace of the tests: seconds, which say nothing"
+        "--smallest", action="store_true", help="run with short delays as a smoke test (the times are not meaningful)"
     )
     pace = Pace() if parser.parse_args().smallest else REAL_PACE
     with tempfile.TemporaryDirectory(prefix="bench-talos-recovery-") as scratch:
         directory = Path(scratch)
-        by_hand = _by_hand(directory / "by-hand", pace)
-        alone = _recovered(directory / "alone", pace, knows_etcd=False)
-        beside = _recovered(directory / "beside", pace, knows_etcd=True)
-    print("| step | seconds | with `etcd` configured beside `talos` |\n| --- | ---: | ---: |")
-    for step, seconds in alone.items():
-        print(f"| {step} | {seconds:.1f} | {beside.get(step, 0.0):.1f} |")
-    whole, shorter = sum(alone.values()), sum(beside.values())
-    print(f"| **whole** | **{whole:.0f}** | **{shorter:.0f}** |")
-    print(f"\nBy hand: {by_hand:.0f} s. Ratio: {whole / by_hand:.2f}, and {shorter / by_hand:.2f} beside etcd.")
+        manual = _measure_manual(directory / "manual", pace)
+        talos_only = _measure_recovery(directory / "talos-only", pace, has_etcd_access=False)
+        with_etcd = _measure_recovery(directory / "with-etcd", pace, has_etcd_access=True)
+    print("| step | seconds with `talos` | seconds with `talos` and `etcd` |\n| --- | ---: | ---: |")
+    for step, seconds in talos_only.items():
+        print(f"| {step} | {seconds:.1f} | {with_etcd.get(step, 0.0):.1f} |")
+    total = sum(talos_only.values())
+    total_with_etcd = sum(with_etcd.values())
+    print(f"| **total** | **{total:.0f}** | **{total_with_etcd:.0f}** |")
+    print(
+        f"\nManual procedure: {manual:.0f} s. Ratio: {total / manual:.2f}, or {total_with_etcd / manual:.2f} with etcd access."
+    )
 
 
-def _lost_two(directory: Path, pace: Pace) -> TalosDouble:
+def _create_simulator(directory: Path, pace: Pace) -> TalosDouble:
     directory.mkdir()
     binaries = preferred_etcd_binaries(os.environ)
     return TalosDouble(directory / "double", settings=TalosSettings(binaries, pace=pace, load_balancer=True))
 
 
-def _by_hand(directory: Path, pace: Pace) -> float:
-    """Return the seconds from the snapshot of the survivor until all vote."""
-    with _lost_two(directory, pace) as double:
-        survivor, *lost = double.machines
-        Site(double, directory).lose(*lost)
-        caller, begun = double.caller(survivor), time.monotonic()
+def _measure_manual(directory: Path, pace: Pace) -> float:
+    """Return the seconds from the snapshot of the survivor until all members are voters."""
+    with _create_simulator(directory, pace) as simulator:
+        survivor, *lost = simulator.machines
+        Site(simulator, directory).lose(*lost)
+        caller = simulator.caller(survivor)
+        started = time.monotonic()
         snapshot = caller.content("EtcdSnapshot")
         caller.call("Reset", reset_of("EPHEMERAL"))
-        double.wait_until(lambda: survivor.node.etcd_directory_is_empty, deadline_seconds=_LONGEST_SECONDS)
-        double.wait_for_state(survivor, "Preparing", deadline_seconds=_LONGEST_SECONDS)
+        simulator.wait_until(lambda: survivor.node.etcd_directory_is_empty, deadline_seconds=_TIMEOUT_SECONDS)
+        simulator.wait_for_state(survivor, "Preparing", deadline_seconds=_TIMEOUT_SECONDS)
         caller.upload(snapshot)
         caller.call("Bootstrap", machine_pb2.BootstrapRequest(recover_etcd=True))
-        while not _all_vote(double):
+        while not _all_vote(simulator):
             time.sleep(0.1)
-        return time.monotonic() - begun
+        return time.monotonic() - started
 
 
-def _all_vote(double: TalosDouble) -> bool:
+def _all_vote(simulator: TalosDouble) -> bool:
     try:
-        members = double.members()
-    except (GRPCError, OSError):  # etcd does not serve yet
+        members = simulator.members()
+    except (GRPCError, OSError):  # etcd is not serving requests yet.
         return False
-    return len(members) == len(double.machines) and not any(member.isLearner for member in members)
+    return len(members) == len(simulator.machines) and not any(member.isLearner for member in members)
 
 
-def _recovered(directory: Path, pace: Pace, *, knows_etcd: bool) -> dict[str, float]:
-    """Return the seconds of each step of a recovery, by its kind."""
-    with _lost_two(directory, pace) as double:
-        site = Site(double, directory, cluster={"etcd": _etcd(double)} if knows_etcd else {})
-        site.save()
-        double.put(b"/newer", b"than the snapshot")  # so that the survivor is what it is built from
-        site.lose(*double.machines[1:])
-        site.plan()
-        done = site.run()
-        assert done.status == 0, done.err
+def _measure_recovery(directory: Path, pace: Pace, *, has_etcd_access: bool) -> dict[str, float]:
+    """Return the total seconds for each kind of recovery step."""
+    with _create_simulator(directory, pace) as simulator:
+        harness = Site(simulator, directory, cluster={"etcd": _etcd_settings(simulator)} if has_etcd_access else {})
+        harness.save()
+        simulator.put(b"/newer", b"than the snapshot")  # Make the survivor the best recovery source.
+        harness.lose(*simulator.machines[1:])
+        harness.plan()
+        result = harness.run()
+        assert result.status == 0, result.err
         journal = sorted(directory.glob("store/v1/prod/recoveries/*/journal/*.json"))
         entries: list[dict[str, Any]] = [json.loads(path.read_text()) for path in journal]
     steps: dict[str, float] = {}
@@ -101,10 +105,10 @@ def _recovered(directory: Path, pace: Pace, *, knows_etcd: bool) -> dict[str, fl
     return steps
 
 
-def _etcd(double: TalosDouble) -> dict[str, Any]:
-    tls = double.etcd_tls
+def _etcd_settings(simulator: TalosDouble) -> dict[str, Any]:
+    tls = simulator.etcd_tls
     files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
-    return {"endpoints": list(double.etcd_endpoints), **files}
+    return {"endpoints": list(simulator.etcd_endpoints), **files}
 
 
 if __name__ == "__main__":

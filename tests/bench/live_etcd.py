@@ -20,7 +20,7 @@ from real.peers.local_cluster import EtcdBinaries, EtcdProcess
 
 @dataclass(frozen=True, slots=True)
 class LiveEtcd:
-    """One running member, and the files to speak to it."""
+    """A running member and its client certificates."""
 
     endpoint: str
     tls: TlsFiles
@@ -38,8 +38,8 @@ class LiveEtcd:
 
 
 @contextlib.contextmanager
-def serving(file: Path, binaries: EtcdBinaries) -> Iterator[LiveEtcd]:
-    """Run a member on a copy of this snapshot file; everything is removed afterwards."""
+def serve_snapshot(file: Path, binaries: EtcdBinaries) -> Iterator[LiveEtcd]:
+    """Run a member on a copy of the snapshot, and delete its files on exit."""
     BENCH_DIRECTORY.mkdir(exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix="live-", dir=BENCH_DIRECTORY))
     try:

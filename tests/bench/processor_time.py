@@ -1,7 +1,6 @@
-"""The processor time of commands, and its ratio to another one's: the figure that counts where a machine is shared.
+"""Measures CPU time, which is more reliable than wall-clock time on a shared machine.
 
-The clock says how long somebody waited, other people's work included. Processor time leaves that out, and a ratio leaves
-out how quick the processor is, if both commands ran in turns.
+CPU time excludes other workloads. The ratio between two alternating commands also cancels out the speed of the CPU.
 """
 
 from __future__ import annotations
@@ -11,12 +10,12 @@ import statistics
 from collections.abc import Iterable
 
 
-def cpu_of_children() -> float:
-    """Return the processor seconds of all processes that we started and that have ended, their children included."""
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime
+def child_cpu_seconds() -> float:
+    """Return the CPU time of all finished child processes and their descendants."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
-def cpu_ratio(ours: Iterable[float], theirs: Iterable[float]) -> float:
-    """Return how many times their processor time ours is, by the medians of runs that were made in turns."""
-    return statistics.median(ours) / (statistics.median(theirs) or 1e-9)
+def cpu_ratio(cpu_seconds: Iterable[float], baseline_seconds: Iterable[float]) -> float:
+    """Return the median CPU time divided by the median of the baseline."""
+    return statistics.median(cpu_seconds) / (statistics.median(baseline_seconds) or 1e-9)

@@ -1,6 +1,6 @@
-"""A node that serves nothing but one file as its snapshot, as fast as Python can: `python -m bench.talos_server DIR`.
+"""A minimal Talos node that serves one file as its snapshot. Run it with `python -m bench.talos_server DIR`.
 
-The directory has `file`, `server.pem` (certificate and key) and `ca.pem`; the port is printed once it listens.
+DIR must contain `file`, `server.pem` (certificate and key) and `ca.pem`. The server prints its port when it is ready.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Node:
 
     async def status(self, stream) -> None:
         await stream.recv_message()
-        told = machine_pb2.EtcdMemberStatus(
+        status = machine_pb2.EtcdMemberStatus(
             protocol_version="3.6.7",
             db_size=self._file.stat().st_size,
             leader=MEMBER_ID,
@@ -44,7 +44,9 @@ class Node:
             raft_term=2,
             member_id=MEMBER_ID,
         )
-        await stream.send_message(machine_pb2.EtcdStatusResponse(messages=[machine_pb2.EtcdStatus(member_status=told)]))
+        await stream.send_message(
+            machine_pb2.EtcdStatusResponse(messages=[machine_pb2.EtcdStatus(member_status=status)])
+        )
 
     async def members(self, stream) -> None:
         await stream.recv_message()
@@ -57,13 +59,15 @@ class Node:
 
     def __mapping__(self) -> dict[str, Handler]:
         service = "/machine.MachineService"
-        one, many = Cardinality.UNARY_UNARY, Cardinality.UNARY_STREAM
-        nothing, data = common_pb2.Nothing, common_pb2.Data
+        unary = Cardinality.UNARY_UNARY
+        streaming = Cardinality.UNARY_STREAM
+        empty = common_pb2.Nothing
+        data = common_pb2.Data
         return {
-            f"{service}/EtcdSnapshot": Handler(self.snapshot, many, machine_pb2.EtcdSnapshotRequest, data),
-            f"{service}/EtcdStatus": Handler(self.status, one, nothing, machine_pb2.EtcdStatusResponse),
+            f"{service}/EtcdSnapshot": Handler(self.snapshot, streaming, machine_pb2.EtcdSnapshotRequest, data),
+            f"{service}/EtcdStatus": Handler(self.status, unary, empty, machine_pb2.EtcdStatusResponse),
             f"{service}/EtcdMemberList": Handler(
-                self.members, one, machine_pb2.EtcdMemberListRequest, machine_pb2.EtcdMemberListResponse
+                self.members, unary, machine_pb2.EtcdMemberListRequest, machine_pb2.EtcdMemberListResponse
             ),
         }
 

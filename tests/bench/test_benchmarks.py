@@ -1,7 +1,7 @@
-"""Every benchmark still runs to its end and prints the figures that it promises, at its smallest size.
+"""Runs every benchmark at its smallest size, and checks the format of its output.
 
-- How large a figure is, is never asked: `make bench` tells, on a machine that has nothing else to do.
-- A new `bench_*.py` knows `--smallest`, which takes seconds, and has its rows in `PROMISED`.
+These tests do not check speed. To measure it, run `make bench` on an idle machine. A new `bench_*.py` needs a
+`--smallest` flag that finishes in seconds, and an entry in `EXPECTED_OUTPUT`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,176 +17,194 @@ import pytest
 HERE = Path(__file__).resolve().parent
 SCRIPTS = sorted(path.stem for path in HERE.glob("bench_*.py"))
 
-# `#` is a figure, `…` stands for words that differ from machine to machine; how wide a column is does not matter.
-PROMISED = {
-    "bench_boltdb": """
-        | smallest, # MB | etcd-dr snapshot status -o json | # | # | # | # | # | # | # |
-        | smallest, # MB | etcdutl … | # | # | # | # | # | # | # |
-        | smallest, # MB | etcd-dr snapshot status | # | # | # | # | # | # | # |
-        | smallest, # MB | etcdutl …, table | # | # | # | # | # | # | # |
-        | smallest, # MB | etcd-dr snapshot status --full -o json | # | # | # | # | # | # | # |
-        | smallest, # MB | ours: examine | # | # | # | # | # | # | # |
-        | smallest, # MB | ours: one process | # | # | # | # | # | # | # |
-        | smallest, # MB | ours: hash_kv | # | # | # | # | # | # | # |
-        smallest, # MB: ratio #, # MB private: …
-        """,
-    "bench_catalog": """
-        | rclone lsl | # | # | # | # |
-        | list, from the records | # | # | # | # |
-        | list | # | # | # | # |
-        | operator | # | # | # | # |
-        """,
-    "bench_comparing": """
-        # MB, # changes
-        examining # s
-        comparing # s
-        remembering # ms for a thousand changes
-        """,
-    "bench_copy": """
-        | directory to directory | # | # | # | # | # + # = # | # | # |
-        | S3 to S3 | # | # | # | # | # + # = # | # | # |
-        """,
-    "bench_fleet": """
-        health rounds # of # due
-        duration median # s, p99 # s, max # s
-        between two median # s, p99 # s, max # s
-        snapshots # committed, # slots missed
-        after their slot median # s, p99 # s, max # s
-        operator #% of one processor, # MB private, # threads
-        all etcds #% of one processor
-        scrapes median # s, p99 # s, max # s, # kB
-        errors 0 []
-        stopped cleanly True
-        """,
-    "bench_health": """
-        | rules alone | # | # | # |
-        | rules with history (# rounds) | # | # | # |
-        | over fakes | # | # | # |
-        | etcd …, mTLS | # | # | # |
-        | etcd …, mTLS, with peer ports | # | # | # |
-        | etcd …, mTLS, one stands still | # | # | # |
-        """,
-    "bench_keys": """
-        | history | # | # | # | # | # | # | # |
-        | snapshot | # | # | # | # | # | # | # |
-        """,
-    "bench_kubeadm": """
-        | # | etcd was verified |
-        | # | a new pod ran |
-        | # | everything was ready |
-        | a new pod | # | # | # | # |
-        """,
-    "bench_leases": """
-        round of 2 held leases: median # ms, slowest # ms, processor time # ms
-        take-over of 2 leases after a death: # s
-        """,
-    "bench_members": """
-        # keys, # MB
-        | nothing | # | # | # | # | # |
-        | etcdctl snapshot save | # | # | # | # | # |
-        | etcdctl endpoint hashkv | # | # | # | # | # |
-        | etcd-dr snapshot save, no HashKV | # | # | # | # | # |
-        | etcd-dr snapshot save | # | # | # | # | # |
-        a health round and a count of the keys: # ms of the members' CPU
-        """,
-    "bench_memory": """
-        | tiny, # MB | status | # | # | # | met |
-        | tiny, # MB | save | # | # | # | met |
-        | tiny, # MB | verify | # | # | # | met |
-        """,
-    "bench_moments": """
-        | the snapshot alone | # | # | # | # |
-        | the moment # changes later | # | # | # | # |
-        Ratio: #; target #. Memory target: # MB.
-        """,
-    "bench_objects": """
-        | -A -o json | # | # | # |
-        | etcd-dr objects list, # MB | # | # | # | # |
-        | restore, start, count keys | # | # | # | |
-        # s, # MB private: …
-        """,
-    "bench_objects_restore": """
-        | etcd-dr objects restore, # objects | # | # |
-        | kubectl create of the same | # | # |
-        | etcd-dr objects restore, # ConfigMaps | # | # |
-        | kubectl create -f of the same | # | # |
-        # s: …
-        # of kubectl: …
-        """,
-    "bench_pods": """
-        | hand | # | # | # |
-        | job | # | # | # |
-        | exec | # | # | # |
-        """,
-    "bench_recording": """
-        # changes a second, 10 in a transaction: in the store # s after the last one
-        recording a thousand changes: # ms of processor time
-        etcd for a thousand changes: # ms of processor time alone, # ms while it is watched
-        """,
-    "bench_recovery": """
-        | # preflight | # |
-        | # fetch-snapshot | # |
-        | # build-data | # |
-        | # start-etcd | # |
-        | # await-cluster | # |
-        | # verify-cluster | # |
-        | **whole, to the verified cluster** | **#** |
-        | minimum: download # + restore # + start of one # | # |
-        | the same with three members started at once: # | # |
-        Ratio: # (# with three started at once); target #.
-        """,
-    "bench_save": """
-        | smallest | # | # | # | # | # | # + # + # = # | # | # | # |
-        """,
-    "bench_signatures": """
-        | snapshot list (2) | # ms | # ms of CPU |
-        | the same, trusting a signer | # ms | # ms of CPU |
-        Ratio: #; target #.
-        | one signature | # ms |
-        | its check | # ms |
-        """,
-    "bench_startup": """
-        | python -c pass | # | # | # | # |
-        | etcdctl version | # | # | # | # |
-        | rclone version | # | # | # | # |
-        | etcd-dr --help | # | # | # | # |
-        | etcd-dr snapshot --help | # | # | # | # |
-        | etcd-dr version | # | # | # | # |
-        | etcd-dr snapshot list (2, directory) | # | # | # | # |
-        | etcd-dr snapshot list (2, S3) | # | # | # | # |
-        """,
-    "bench_talos": """
-        bare # MB/s # of bare # s of CPU
-        stream # MB/s # of bare # s of CPU
-        save: receiving # MB/s # of bare # s of CPU for the whole command
-        """,
-    "bench_talos_recovery": """
-        | talos-wipe | # | # |
-        | talos-bootstrap | # | # |
-        | talos-await-members | # | # |
-        | **whole** | **#** | **#** |
-        By hand: # s. Ratio: #, and # beside etcd.
-        """,
-    "bench_upgrade_check": """
-        a log of # MB
-        | ours, with a new connection | # | # | # |
-        | ours, over an open one | # | # | # |
-        | etcd-dr upgrade check | # | # | # |
-        | the directory as tar | # | # | # |
-        Target: # s for ours.
-        """,
+NUMBER = r"\d+(?:\.\d+)?"
+VERSION = r"[^|]+"
+
+
+def table_row(*cells: str, numbers: int = 0) -> str:
+    """Return a pattern for a Markdown table row that has these cells, followed by `numbers` numeric cells."""
+    return r"\| " + r" \| ".join([*cells, *[NUMBER] * numbers]) + r" \|"
+
+
+# Each regular expression must match an entire line of output, after runs of whitespace are collapsed.
+EXPECTED_OUTPUT = {
+    "bench_boltdb": [
+        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status -o json", numbers=7),
+        table_row(f"smallest, {NUMBER} MB", f"etcdutl {VERSION}", numbers=7),
+        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status", numbers=7),
+        table_row(f"smallest, {NUMBER} MB", f"etcdutl {VERSION}, table", numbers=7),
+        table_row(f"smallest, {NUMBER} MB", "etcd-dr snapshot status --full -o json", numbers=7),
+        table_row(f"smallest, {NUMBER} MB", "library: examine", numbers=7),
+        table_row(f"smallest, {NUMBER} MB", "library: one process", numbers=7),
+        table_row(f"smallest, {NUMBER} MB", "library: hash_kv", numbers=7),
+        f"smallest, {NUMBER} MB: ratio {NUMBER}, {NUMBER} MB private: (met|MISSED)",
+    ],
+    "bench_catalog": [
+        table_row("rclone lsl", numbers=4),
+        table_row("list without an index", numbers=4),
+        table_row("list", numbers=4),
+        table_row("operator", numbers=4),
+    ],
+    "bench_comparing": [
+        f"{NUMBER} MB, {NUMBER} changes",
+        f"examining {NUMBER} s",
+        f"comparing {NUMBER} s",
+        f"hashing {NUMBER} ms per 1,000 changes",
+    ],
+    "bench_copy": [
+        table_row(
+            "directory to directory", NUMBER, NUMBER, NUMBER, NUMBER, rf"{NUMBER} \+ {NUMBER} = {NUMBER}", numbers=2
+        ),
+        table_row("S3 to S3", NUMBER, NUMBER, NUMBER, NUMBER, rf"{NUMBER} \+ {NUMBER} = {NUMBER}", numbers=2),
+    ],
+    "bench_fleet": [
+        f"health checks {NUMBER} of {NUMBER} due",
+        f"duration median {NUMBER} s, p99 {NUMBER} s, max {NUMBER} s",
+        f"interval median {NUMBER} s, p99 {NUMBER} s, max {NUMBER} s",
+        f"snapshots {NUMBER} committed, {NUMBER} slots missed",
+        f"delay median {NUMBER} s, p99 {NUMBER} s, max {NUMBER} s",
+        f"operator {NUMBER}% of one CPU, {NUMBER} MB private, {NUMBER} threads",
+        f"etcd members {NUMBER}% of one CPU",
+        f"scrapes median {NUMBER} s, p99 {NUMBER} s, max {NUMBER} s, {NUMBER} kB",
+        r"errors 0 \[\]",
+        "stopped cleanly True",
+    ],
+    "bench_health": [
+        table_row("rules only", numbers=3),
+        table_row(rf"rules with history \({NUMBER} rounds\)", numbers=3),
+        table_row("fake members", numbers=3),
+        table_row(f"etcd {VERSION}, mTLS", numbers=3),
+        table_row(f"etcd {VERSION}, mTLS, with peer ports", numbers=3),
+        table_row(f"etcd {VERSION}, mTLS, one member paused", numbers=3),
+    ],
+    "bench_keys": [
+        table_row("history", numbers=7),
+        table_row("snapshot", numbers=7),
+    ],
+    "bench_kubeadm": [
+        table_row(NUMBER, "etcd was verified"),
+        table_row(NUMBER, "a new pod ran"),
+        table_row(NUMBER, "everything was ready"),
+        table_row("a new pod", numbers=3),
+    ],
+    "bench_leases": [
+        f"renewal of 2 leases: median {NUMBER} ms, slowest {NUMBER} ms, CPU time {NUMBER} ms",
+        f"failover of 2 leases after a crash: {NUMBER} s",
+    ],
+    "bench_members": [
+        f"{NUMBER} keys, {NUMBER} MB",
+        table_row("idle", numbers=5),
+        table_row("etcdctl snapshot save", numbers=5),
+        table_row("etcdctl endpoint hashkv", numbers=5),
+        table_row("etcd-dr snapshot save, no HashKV", numbers=5),
+        table_row("etcd-dr snapshot save", numbers=5),
+        f"health check and key count: {NUMBER} ms of the members' CPU",
+    ],
+    "bench_memory": [
+        table_row(f"tiny, {NUMBER} MB", "status", NUMBER, NUMBER, NUMBER, "met"),
+        table_row(f"tiny, {NUMBER} MB", "save", NUMBER, NUMBER, NUMBER, "met"),
+        table_row(f"tiny, {NUMBER} MB", "verify", NUMBER, NUMBER, NUMBER, "met"),
+    ],
+    "bench_moments": [
+        table_row("snapshot only", numbers=4),
+        table_row(f"snapshot and {NUMBER} changes", numbers=4),
+        rf"Ratio: {NUMBER}; target {NUMBER}\. Memory target: {NUMBER} MB\.",
+    ],
+    "bench_objects": [
+        table_row("-A -o json", numbers=3),
+        table_row(f"etcd-dr objects list, {NUMBER} MB", numbers=4),
+        table_row("restore, start, count keys", numbers=3) + r" \|",
+        f"Memory target of {NUMBER} MB: (met|MISSED)",
+    ],
+    "bench_objects_restore": [
+        table_row(f"etcd-dr objects restore, {NUMBER} objects", numbers=2),
+        table_row("kubectl create, same objects", numbers=2),
+        table_row(f"etcd-dr objects restore, {NUMBER} ConfigMaps", numbers=2),
+        table_row("kubectl create -f, same objects", numbers=2),
+        f"Ratio target of {NUMBER} for ConfigMaps: (met|MISSED)",
+    ],
+    "bench_pods": [
+        table_row("manual", numbers=3),
+        table_row("job", numbers=3),
+        table_row("exec", numbers=3),
+    ],
+    "bench_recording": [
+        f"{NUMBER} changes per second, 10 per transaction, lag {NUMBER} s",
+        f"operator CPU per 1,000 changes: {NUMBER} ms",
+        f"etcd CPU per 1,000 changes: {NUMBER} ms without recording, {NUMBER} ms with recording",
+    ],
+    "bench_recovery": [
+        table_row(f"{NUMBER} preflight", numbers=1),
+        table_row(f"{NUMBER} fetch-snapshot", numbers=1),
+        table_row(f"{NUMBER} build-data", numbers=1),
+        table_row(f"{NUMBER} start-etcd", numbers=1),
+        table_row(f"{NUMBER} await-cluster", numbers=1),
+        table_row(f"{NUMBER} verify-cluster", numbers=1),
+        table_row(r"\*\*total until the cluster is verified\*\*", rf"\*\*{NUMBER}\*\*"),
+        table_row(rf"one-member baseline: download {NUMBER} \+ restore {NUMBER} \+ start {NUMBER}", numbers=1),
+        table_row(rf"three-member baseline: download {NUMBER} \+ restore {NUMBER} \+ start {NUMBER}", numbers=1),
+        rf"Ratio: {NUMBER} for one member, {NUMBER} for three members; target {NUMBER}\.",
+    ],
+    "bench_save": [
+        table_row(
+            "smallest",
+            NUMBER,
+            NUMBER,
+            NUMBER,
+            NUMBER,
+            NUMBER,
+            rf"{NUMBER} \+ {NUMBER} \+ {NUMBER} = {NUMBER}",
+            numbers=3,
+        ),
+    ],
+    "bench_signatures": [
+        table_row(r"snapshot list \(2\)", f"{NUMBER} ms", f"{NUMBER} ms of CPU"),
+        table_row("with a trusted signer", f"{NUMBER} ms", f"{NUMBER} ms of CPU"),
+        rf"Ratio: {NUMBER}; target {NUMBER}\.",
+        table_row("sign one record", f"{NUMBER} ms"),
+        table_row("verify one record", f"{NUMBER} ms"),
+    ],
+    "bench_startup": [
+        table_row("python -c pass", numbers=4),
+        table_row("etcdctl version", numbers=4),
+        table_row("rclone version", numbers=4),
+        table_row("etcd-dr --help", numbers=4),
+        table_row("etcd-dr snapshot --help", numbers=4),
+        table_row("etcd-dr version", numbers=4),
+        table_row(r"etcd-dr snapshot list \(2, directory\)", numbers=4),
+        table_row(r"etcd-dr snapshot list \(2, S3\)", numbers=4),
+    ],
+    "bench_talos": [
+        f"baseline {NUMBER} MB/s {NUMBER} of baseline {NUMBER} s of CPU",
+        f"stream {NUMBER} MB/s {NUMBER} of baseline {NUMBER} s of CPU",
+        f"save: receiving {NUMBER} MB/s {NUMBER} of baseline {NUMBER} s of CPU for the entire command",
+    ],
+    "bench_talos_recovery": [
+        table_row("talos-wipe", numbers=2),
+        table_row("talos-bootstrap", numbers=2),
+        table_row("talos-await-members", numbers=2),
+        table_row(r"\*\*total\*\*", rf"\*\*{NUMBER}\*\*", rf"\*\*{NUMBER}\*\*"),
+        rf"Manual procedure: {NUMBER} s\. Ratio: {NUMBER}, or {NUMBER} with etcd access\.",
+    ],
+    "bench_upgrade_check": [
+        f"write-ahead log: {NUMBER} MB",
+        table_row("read files, new connection", numbers=3),
+        table_row("read files, open connection", numbers=3),
+        table_row("etcd-dr upgrade check", numbers=3),
+        table_row("tar of the data directory", numbers=3),
+    ],
 }
 
 
 @pytest.fixture(scope="module")
 def bench_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Where the tiny database of all scripts is made, once."""
+    """A cache for the generated databases, shared by all scripts."""
     return tmp_path_factory.mktemp("bench")
 
 
 @pytest.fixture
-def needed_programs(request: pytest.FixtureRequest, script: str) -> None:
-    """Skip where a program that the script measures is not at hand."""
+def required_programs(request: pytest.FixtureRequest, script: str) -> None:
+    """Skip the test if a program that the script needs is not installed."""
     request.getfixturevalue("kube_etcd")
     if script == "bench_leases":
         request.getfixturevalue("kube_apiserver_program")
@@ -198,39 +215,30 @@ def needed_programs(request: pytest.FixtureRequest, script: str) -> None:
         request.getfixturevalue("kubeadm_kit")
 
 
-def test_every_benchmark_promises_its_rows() -> None:
-    """A script that is not in the table would rot unseen."""
-    assert sorted(PROMISED) == SCRIPTS
+def test_every_benchmark_has_expected_output() -> None:
+    assert sorted(EXPECTED_OUTPUT) == SCRIPTS
 
 
 @pytest.mark.slow
-def test_benchmarks_find_what_they_import() -> None:
-    """A name that has changed in the source or in a rig is how they mostly rot."""
+def test_benchmarks_can_be_imported() -> None:
+    """Benchmarks most often break because a name that they import has changed."""
     subprocess.run([sys.executable, "-c", f"import {', '.join(SCRIPTS)}"], check=True, cwd=HERE, env=_environment())
 
 
 @pytest.mark.matrix
-@pytest.mark.usefixtures("needed_programs")
+@pytest.mark.usefixtures("required_programs")
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_benchmark_prints_its_figures(script: str, bench_directory: Path) -> None:
-    """Each script ends well, as `make bench` starts it, and no row or figure is missing."""
+def test_benchmark_succeeds_and_prints_all_results(script: str, bench_directory: Path) -> None:
     command = [sys.executable, HERE / f"{script}.py", "--smallest"]
     environ = _environment() | {"ETCD_DR_TEST_BENCH_DIR": str(bench_directory)}
 
-    done = subprocess.run(command, check=False, env=environ, capture_output=True, text=True)
+    result = subprocess.run(command, check=False, env=environ, capture_output=True, text=True)
 
-    assert done.returncode == 0, done.stderr
-    assert list(missing_rows(PROMISED[script], done.stdout)) == [], done.stdout
+    assert result.returncode == 0, result.stderr
+    lines = [" ".join(line.split()) for line in result.stdout.splitlines()]
+    for pattern in EXPECTED_OUTPUT[script]:
+        assert any(re.fullmatch(pattern, line) for line in lines), f"no line matches {pattern}:\n{result.stdout}"
 
 
 def _environment() -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": f"{HERE.parent}:{HERE.parents[1]}"}
-
-
-def missing_rows(promised: str, printed: str) -> Iterator[str]:
-    """Yield the promised rows that no printed line matches from end to end."""
-    lines = [" ".join(line.split()) for line in printed.splitlines()]
-    for row in filter(None, map(str.strip, promised.splitlines())):
-        pattern = re.escape(row).replace(r"\#", r"\d+(?:\.\d+)?").replace("…", r"[^|]+")
-        if not any(re.fullmatch(pattern, line) for line in lines):
-            yield row
