@@ -1,9 +1,8 @@
-"""What holds for every test: the real peers are on offer, and properties are tried without a stopwatch."""
+"""Plugins, process settings and test scheduling for the entire suite."""
 
 from __future__ import annotations
 
 import gc
-import inspect
 import os
 import re
 import signal
@@ -11,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import Any, get_type_hints
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -33,25 +32,24 @@ pytest_plugins = [
     "real.kubeadm.summary",
 ]
 
-# A noisy machine is no counterexample, and the same examples are tried everywhere: a change is judged by what it changed.
-# Whoever looks for new ones asks for them; one that is found is printed so that it can be pasted into a test.
-# `make test-all` tries four times as many.
-_EXAMPLES = settings(
+# Property tests use the same examples in every run, and have no deadline, so that results do not depend on chance or on
+# the machine's load. `make test-all` uses the "thorough" profile.
+_HYPOTHESIS_DEFAULTS = settings(
     deadline=None,
     print_blob=True,
     derandomize="ETCD_DR_TEST_NEW_EXAMPLES" not in os.environ,
     suppress_health_check=[HealthCheck.too_slow],
 )
-settings.register_profile("thorough", _EXAMPLES, max_examples=100)
-settings.register_profile("etcd-dr", _EXAMPLES, max_examples=25)
+settings.register_profile("thorough", _HYPOTHESIS_DEFAULTS, max_examples=100)
+settings.register_profile("etcd-dr", _HYPOTHESIS_DEFAULTS, max_examples=25)
 settings.load_profile("etcd-dr")
 
-# A program at a terminal is forked off this process, in which the commands under test have loaded gRPC. What gRPC would do
-# between fork and exec serves nobody here; the program itself never forks once gRPC is loaded (boltdb/worker_pool.py).
+# Terminal tests fork this process after it has loaded gRPC. They call exec immediately, so gRPC's fork handlers are not
+# needed. etcd-dr itself never forks after loading gRPC (see boltdb/worker_pool.py).
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
-# Whoever runs the tests in the background may ignore signals, and what is ignored is inherited: the programs under test
-# would never hear the Ctrl-C that a test sends them. A handler of our own is not inherited.
+# Background jobs and nohup ignore these signals. Child processes would inherit that, and ignore the signals that tests
+# send to them. Unlike SIG_IGN, a handler is not inherited.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
@@ -59,28 +57,21 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 
 isolate_environment()
 
-# No test cuts the power, and a process that is killed loses no file that it wrote: nothing is to wait for the disk.
+# No test simulates a power failure, and killing a process does not lose written data, so fsync would only cost time.
 os.fsync = lambda _: None
 
 
-# A member that is down while a test goes on would lose its port now and then to what another worker starts.
+# Give each worker its own port range. Otherwise, another worker could take the port of a stopped member.
 if "PYTEST_XDIST_WORKER" in os.environ:
-    _number = int(os.environ["PYTEST_XDIST_WORKER"].removeprefix("gw"))
-    _share = (32_768 - 10_240) // int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
-    _first = 10_240 + _number * _share
-    os.environ["ETCD_DR_TEST_PORTS"] = f"{_first}-{_first + _share - 1}"
-
-
-@pytest.fixture
-def world(request: pytest.FixtureRequest) -> object:
-    """A new one of the class that the test names, as in `world: KitWorld`; it gets a `directory` if it takes one."""
-    kind = get_type_hints(request.function)["world"]
-    return kind(request.getfixturevalue("tmp_path")) if "directory" in inspect.signature(kind).parameters else kind()
+    _worker_index = int(os.environ["PYTEST_XDIST_WORKER"].removeprefix("gw"))
+    _ports_per_worker = (32_768 - 10_240) // int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
+    _first_port = 10_240 + _worker_index * _ports_per_worker
+    os.environ["ETCD_DR_TEST_PORTS"] = f"{_first_port}-{_first_port + _ports_per_worker - 1}"
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Let the garbage collector leave alone what thousands of tests are made of: it would look at it again and again."""
+    """Exclude the collected tests from garbage collection, which would otherwise scan them repeatedly."""
     gc.disable()
     yield
     gc.collect()
@@ -89,32 +80,34 @@ def pytest_collection() -> Iterator[None]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the files whose tests may take longest: begun last, one worker would be at it long after the others."""
-    longest: dict[Path, float] = defaultdict(float)
+    """Start the slowest files first, so that the workers finish at about the same time."""
+    longest_timeout: dict[Path, float] = defaultdict(float)
     for item in items:
-        limit = item.get_closest_marker("timeout")
-        if limit is not None and limit.args:
-            longest[item.path] = max(longest[item.path], float(limit.args[0]))
-    items.sort(key=lambda item: (not _needs_kubernetes(item.path), -longest[item.path]))
+        marker = item.get_closest_marker("timeout")
+        if marker is not None and marker.args:
+            longest_timeout[item.path] = max(longest_timeout[item.path], float(marker.args[0]))
+    items.sort(key=lambda item: (not _needs_kubernetes(item.path), -longest_timeout[item.path]))
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Let the tests of one file share a worker, and all that need Kubernetes as well: an API server takes eleven seconds of the
-    processor to start, and a tenth of one while it idles."""
-    from xdist.scheduler import LoadFileScheduling  # noqa: PLC0415 - only where the tests are shared out
+    """Run each file on one worker, and run all files that need an API server on the same worker.
 
-    class Files(LoadFileScheduling):
+    An API server uses about 11 CPU seconds to start, and 10% of a CPU while it is idle.
+    """
+    from xdist.scheduler import LoadFileScheduling  # noqa: PLC0415 - xdist is optional
+
+    class FileScheduling(LoadFileScheduling):
         def _split_scope(self, nodeid: str) -> str:
             file: str = super()._split_scope(nodeid)
             return "kubernetes" if _needs_kubernetes(config.rootpath / file) else file
 
-    return Files(config, log)
+    return FileScheduling(config, log)
 
 
-_KUBERNETES = re.compile(r"kube_(apiserver|cluster|namespace|site|programs)|real\.(shop|lost_objects)")
+_API_SERVER_FIXTURES = re.compile(r"kube_(apiserver|cluster|namespace|site|programs)|real\.(shop|lost_objects)")
 
 
 @cache
 def _needs_kubernetes(file: Path) -> bool:
-    return file.parent.name in ("real", "contract") and bool(_KUBERNETES.search(file.read_text("utf-8")))
+    return file.parent.name in ("real", "contract") and bool(_API_SERVER_FIXTURES.search(file.read_text("utf-8")))
